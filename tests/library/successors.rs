@@ -1,7 +1,9 @@
 //! What a client finds after the crash of a writer: warnings before a recovery, and the last record.
 
 use futures::{FutureExt, TryStreamExt};
-use inkfast::{CreateOptions, EntryId, Error, Log, Replication};
+use inkfast::{
+    Client, CreateOptions, EntryId, Error, LedgerMetadata, LedgerState, Log, Replication,
+};
 use tokio::task::spawn_blocking;
 use tokio::time::{Duration, timeout};
 
@@ -33,6 +35,40 @@ async fn each_call_that_may_miss_confirmed_entries_names_the_recovery() {
     let mut known = reader.read(..EntryId::new(6));
     assert_eq!((&mut known).try_collect::<Vec<_>>().await.unwrap().len(), 6);
     assert!(!known.may_be_incomplete() && warnings.take(&advice).is_empty());
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_read_to_a_forced_end_warns() {
+    let warnings = Warnings::start();
+    let (cluster, client) = start(3).await;
+    let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
+    for _ in 0..3 {
+        writer.append("entry").await.unwrap().await.unwrap();
+    }
+    let ledger = writer.id();
+    let warned = || warnings.take(&format!("at its end: see `inkfast ledger show {ledger}`")).len();
+    // A client warns only once about a ledger, so each read has its own.
+    let open = async || cluster.client().await.unwrap().open_ledger(ledger).await.unwrap();
+    let tail = open().await.tail(EntryId::FIRST);
+
+    let admin = Client::connect(cluster.admin_config()).await.unwrap();
+    let mut known = admin.catalog().ledger(ledger).await.unwrap();
+    let version = known.version;
+    let in_recovery = LedgerMetadata { state: LedgerState::InRecovery, ..known.value.clone() };
+    admin.catalog().replace(&mut known, version, in_recovery).await.unwrap();
+    let remains = admin.examine_remains(ledger).await.unwrap();
+    admin.force_end(&remains, "a test".to_owned()).await.unwrap();
+    assert_eq!((tail.try_collect::<Vec<_>>().await.unwrap().len(), warned()), (3, 1));
+
+    let last = EntryId::new(2);
+    assert_eq!(open().await.read(..last).try_collect::<Vec<_>>().await.unwrap().len(), 2);
+    assert_eq!(warned(), 0);
+    assert_eq!(open().await.read(last..=last).try_collect::<Vec<_>>().await.unwrap().len(), 1);
+    assert_eq!(warned(), 1);
+    let mut all = open().await.read(..);
+    assert_eq!((&mut all).try_collect::<Vec<_>>().await.unwrap().len(), 3);
+    assert_eq!((all.may_be_incomplete(), warned()), (false, 1));
     cluster.stop().await;
 }
 

@@ -186,7 +186,9 @@ inkfast_call inkfast_list_ledgers(inkfast_handle client, inkfast_handle options)
  * Result: `id`, `state`, `last_entry` (absent unless the ledger is closed and has entries), `length` (in bytes; absent
  * unless it is closed), `owner` (bytes), `log` (bytes; absent unless the ledger is a segment of a log), `created_at`,
  * and the options of inkfast_create_ledger. `custom_names` and `custom_values` are two lists of bytes. The list
- * `fragments` has the first entry of each fragment, and the list `bookies` has `ensemble` items (bytes) for each. */
+ * `fragments` has the first entry of each fragment, and the list `bookies` has `ensemble` items (bytes) for each.
+ * `forced_end` (bytes) is absent unless an admin has closed the ledger without a recovery, because replicas were lost.
+ * Confirmed entries may then be missing at its end, and the text says why. */
 inkfast_call inkfast_ledger_metadata(inkfast_handle ledger);
 /* Result: `last_entry`, the highest entry that can be read; absent if there is none. If the writer has crashed, later
  * entries may have been confirmed to it: inkfast_recover_ledger finds them. */

@@ -119,6 +119,7 @@ pub(crate) fn metadata(ledger: u64) -> Started {
         ("length", length.into()),
         ("owner", metadata.owner.into()),
         ("log", metadata.log.into()),
+        ("forced_end", metadata.forced_end.as_ref().map(|end| end.doubt.clone()).into()),
         ("created_at", metadata.created_at_ms.into()),
         ("namespace", metadata.namespace.into()),
         ("ensemble", metadata.replication.ensemble().into()),

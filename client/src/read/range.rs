@@ -38,7 +38,8 @@ const SPEEDUP_MIN: usize = 2;
 impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
     /// confirmed](Self::last_add_confirmed). After a crash of the writer, such a read
-    /// [may be incomplete](Items::may_be_incomplete), and says so.
+    /// [may be incomplete](Items::may_be_incomplete), and says so. A read to the end of a
+    /// [force-closed](crate::LedgerMetadata::forced_end) ledger logs a warning.
     ///
     /// The stream stops after the last entry, and [resumes](Items) after a retryable error. If the range extends past the
     /// readable entries, it fails with [`Error::BeyondEnd`] or [`Error::NotConfirmed`], and if it is reversed, with
@@ -93,11 +94,12 @@ impl LedgerReader {
                     end.last
                 }
             };
-            match last {
-                Some(last) => read(&reader, last, &mut delivery).await,
-                // The range ends before entry 0, or the ledger has no confirmed entry.
-                None => Ok(()),
+            // Without a last entry, the range ends before entry 0, or the ledger has no confirmed entry.
+            if let Some(last) = last {
+                read(&reader, last, &mut delivery).await?;
             }
+            reader.warn_at_forced_end(last);
+            Ok(())
         })
     }
 }

@@ -9,6 +9,7 @@ use inkfast_protocol::log::{Segment, VersionedLedger};
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
 };
+use inkfast_text::shell::CommandLine;
 use inkfast_wire::sync::Mutex;
 use tokio::time::Duration;
 
@@ -175,6 +176,24 @@ impl LedgerReader {
                 End { last: known.confirmed, is_closed: false }
             }
         })
+    }
+
+    /// Warns if a read that has delivered the entries up to `last` has reached the end of a force-closed ledger.
+    pub(super) fn warn_at_forced_end(&self, last: Option<EntryId>) {
+        let is_forced = self.known(|known| {
+            let ledger = &known.metadata.value;
+            // A log reports a gap instead.
+            ledger.forced_end.is_some() && ledger.log.is_none()
+        });
+        let is_for_application = self.replica.is_none();
+        if is_forced && is_for_application && last >= self.known_end().last {
+            let ledger = self.id();
+            let command = CommandLine::new("ledger show").arg(ledger);
+            warn_once!(
+                self.connections, Cause::Incomplete(ledger),
+                %ledger, "the ledger was force-closed, and may have lost confirmed entries at its end: see `{command}`"
+            );
+        }
     }
 
     /// Returns how many entries are known to be confirmed, and whether the ledger is known to be closed.

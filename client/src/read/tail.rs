@@ -98,32 +98,39 @@ impl LedgerReader {
     pub(crate) fn tail_runs(&self, from: EntryId) -> Items<Vec<RunSlice>> {
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), from, move |mut delivery| async move {
-            // An admin may accept a loss while the tail runs, so this is checked again after an unreadable entry.
-            let has_losses = || !reader.metadata().lost_entries().is_empty();
-            if !has_losses() {
-                match follow(&reader, &mut delivery).await {
-                    Err(Error::Unreadable { .. }) if has_losses() => {}
-                    // One stripe may fail while the others are still behind. Deliver all entries before the unreadable
-                    // one first, and only then the error.
-                    Err(Error::Unreadable { ledger, lost }) => {
-                        if let Some(last) = lost.entry.previous()
-                            && delivery.next() <= last
-                        {
-                            range::read(&reader, last, &mut delivery).await?;
-                        }
-                        return Err(Error::Unreadable { ledger, lost });
-                    }
-                    ended => return ended,
-                }
-            }
-
-            // The ledger has lost entries, so it is closed. Continue with a range read, which reports the losses.
-            match reader.known_end().last.filter(|last| delivery.next() <= *last) {
-                Some(last) => range::read(&reader, last, &mut delivery).await,
-                // No entry is left to deliver.
-                None => Ok(()),
-            }
+            deliver_to_end(&reader, &mut delivery).await?;
+            reader.warn_at_forced_end(reader.known_end().last);
+            Ok(())
         })
+    }
+}
+
+/// Delivers the entries until the ledger is closed, and reports those that are lost.
+async fn deliver_to_end(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Error> {
+    // An admin may accept a loss while the tail runs, so this is checked again after an unreadable entry.
+    let has_losses = || !reader.metadata().lost_entries().is_empty();
+    if !has_losses() {
+        match follow(reader, delivery).await {
+            Err(Error::Unreadable { .. }) if has_losses() => {}
+            // One stripe may fail while the others are still behind. Deliver all entries before the unreadable
+            // one first, and only then the error.
+            Err(Error::Unreadable { ledger, lost }) => {
+                if let Some(last) = lost.entry.previous()
+                    && delivery.next() <= last
+                {
+                    range::read(reader, last, delivery).await?;
+                }
+                return Err(Error::Unreadable { ledger, lost });
+            }
+            ended => return ended,
+        }
+    }
+
+    // The ledger has lost entries, so it is closed. Continue with a range read, which reports the losses.
+    match reader.known_end().last.filter(|last| delivery.next() <= *last) {
+        Some(last) => range::read(reader, last, delivery).await,
+        // No entry is left to deliver.
+        None => Ok(()),
     }
 }
 

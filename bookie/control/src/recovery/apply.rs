@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::Error;
+use inkfast::internal::unix_time_ms;
 use inkfast_protocol::rebuild::{Closing, set_length};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use tokio::sync::Semaphore;
@@ -45,7 +46,7 @@ pub(super) async fn complete(plan: &mut Plan, connections: &Connections) -> Resu
 
     let closed = Inspector { plan, connections }.close_all().await?;
     for metadata in closed {
-        plan.set_closed(metadata);
+        plan.set_closed(metadata, unix_time_ms());
     }
     Ok(())
 }

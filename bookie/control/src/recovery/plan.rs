@@ -175,12 +175,15 @@ impl Plan {
         holders
     }
 
-    /// Records the outcome of a closing. If unsure bookies may have later entries, the end is marked as forced.
-    pub(super) fn set_closed(&mut self, mut closed: LedgerMetadata) {
+    /// Records the outcome of a closing. If unsure bookies may have later entries, the end is marked as forced at
+    /// the Unix time `at_ms`.
+    pub(super) fn set_closed(&mut self, mut closed: LedgerMetadata, at_ms: u64) {
         assert!(self.unclosed.contains_key(&closed.ledger), "the ledger needed no closing");
         if self.report.uncertain_ledgers.contains(&closed.ledger) {
-            let doubt = "too few bookies responded to a restore of the metastore".to_owned();
-            closed.forced_end = Some(Box::new(ForcedEnd { by: "restore".into(), at_ms: 0, doubt }));
+            let doubt =
+                "the metastore was recovered without bookies that may have had later entries"
+                    .to_owned();
+            closed.forced_end = Some(Box::new(ForcedEnd { by: "restore".into(), at_ms, doubt }));
         }
         self.ledgers.insert(closed.ledger, closed);
     }

@@ -65,6 +65,7 @@ def _decode_metadata(result: Result) -> LedgerMetadata:
         namespace=result.text("namespace"),
         custom_metadata=_decode_custom_metadata(result),
         fragments=_decode_fragments(result),
+        forced_end=None if result.data("forced_end") is None else result.text("forced_end"),
     )
 
 

@@ -91,6 +91,8 @@ class LedgerMetadata:
     namespace: str
     custom_metadata: Mapping[str, bytes] = field(hash=False)
     fragments: tuple[Fragment, ...]
+    forced_end: str | None = None
+    """Why confirmed entries may be missing at the end. None unless an admin has closed the ledger by force."""
 
 
 @dataclass(frozen=True, kw_only=True)

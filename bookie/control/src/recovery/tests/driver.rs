@@ -126,7 +126,7 @@ impl Cluster {
             .into_iter()
             .map(|(id, it)| (stored(plan, id, it.from()), it))
             .map(|(stored, it)| it.close(&stored).0);
-        Vec::from_iter(closed).into_iter().for_each(|it| plan.set_closed(it));
+        Vec::from_iter(closed).into_iter().for_each(|it| plan.set_closed(it, 0));
     }
 }
 

@@ -28,6 +28,7 @@ public final class LedgerMetadata {
     private final OptionalLong length;
     private final String owner;
     private final Optional<String> log;
+    private final Optional<String> forcedEnd;
     private final Instant createdAt;
     private final LedgerOptions options;
     private final List<Fragment> fragments;
@@ -39,6 +40,7 @@ public final class LedgerMetadata {
         length = result.optionalNumber("length");
         owner = result.text("owner");
         log = result.optionalText("log");
+        forcedEnd = result.optionalText("forced_end");
         createdAt = Instant.ofEpochMilli(result.number("created_at"));
         options = LedgerOptions.of(result);
         fragments = fragments(result.numbers("fragments"), result.texts("bookies"), options.ensemble());
@@ -82,6 +84,11 @@ public final class LedgerMetadata {
     /** Returns the name of the log, if the ledger is a segment of one. */
     public Optional<String> log() {
         return log;
+    }
+
+    /** Returns why confirmed entries may be missing at the end, if an admin has closed the ledger by force. */
+    public Optional<String> forcedEnd() {
+        return forcedEnd;
     }
 
     /** Returns when the ledger was created, by the writer's clock. */
