@@ -193,6 +193,40 @@ tests:
       - eval_time: 4m
         alertname: InkfastNoFailover
         exp_alerts: []
+  - name: ledgers are unavailable
+    interval: 1m
+    input_series:
+      - series: 'inkfast_cluster_unreadable_ledgers{instance="m1"}'
+        values: 0 5 5 0 0 0 0 0 0 0
+      - series: 'inkfast_cluster_unwritable_ledgers{instance="m1"}'
+        values: 0 0 0 0 1 1 0 0 0 0
+      - series: 'inkfast_cluster_unrecoverable_ledgers{instance="m1"}'
+        values: 0 0 0 0 0 0 0 2 2 0
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: InkfastLedgersUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Ledgers cannot be read, written or recovered
+              description: Run `inkfast status`, which names the ledgers and the bookies that they need.
+      - eval_time: 5m
+        alertname: InkfastLedgersUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Ledgers cannot be read, written or recovered
+              description: Run `inkfast status`, which names the ledgers and the bookies that they need.
+      - eval_time: 8m
+        alertname: InkfastLedgersUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Ledgers cannot be read, written or recovered
+              description: Run `inkfast status`, which names the ledgers and the bookies that they need.
+      - eval_time: 9m
+        alertname: InkfastLedgersUnavailable
+        exp_alerts: []
   - name: two bookies are writable
     interval: 1m
     input_series:

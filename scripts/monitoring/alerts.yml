@@ -29,6 +29,16 @@ groups:
         annotations:
           summary: "{{ $value }} logs cannot be taken over"
           description: If their writers fail, no standby can continue. `inkfast status` names the logs and the cause.
+      - alert: InkfastLedgersUnavailable
+        expr: >
+          max by (cluster, namespace, job) (inkfast_cluster_unreadable_ledgers) > 0
+          or max by (cluster, namespace, job) (inkfast_cluster_unwritable_ledgers) > 0
+          or max by (cluster, namespace, job) (inkfast_cluster_unrecoverable_ledgers) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Ledgers cannot be read, written or recovered
+          description: Run `inkfast status`, which names the ledgers and the bookies that they need.
       - alert: InkfastWarnings
         expr: max by (cluster, namespace, job) (inkfast_cluster_warnings) > 0
         for: 1h

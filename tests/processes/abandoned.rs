@@ -4,7 +4,7 @@ use inkfast::{Config, CreateOptions, Replication};
 use serde_json::{Value, json};
 
 use crate::crashed_writer;
-use crate::harness::{Cli, Cluster, Signal, assert_fenced, lines, wait_until};
+use crate::harness::{Cli, Cluster, Daemon, Signal, assert_fenced, lines, wait_until};
 use crate::monitoring::{get, restart_with_http, value};
 
 fn config(cluster: &Cluster) -> Config {
@@ -150,6 +150,13 @@ fn operators_see_abandoned_and_unwritable_ledgers() {
     let status = String::from_utf8(cluster.cli.run(&["status"]).expect_success()).unwrap();
     assert!(status.contains(&format!("2 open, 1 without a writer: {remedy}")), "{status}");
 
+    // The ledger can be fenced without the bookie, but its last entry cannot be written back.
+    let first = cluster.bookies[0].address.to_string();
+    let impact = cluster.cli.run(&["bookie", "check-impact", &first, "-o", "json"]);
+    assert_eq!(impact.status, Some(1), "{impact}");
+    let impact: Value = serde_json::from_slice(&impact.stdout).unwrap();
+    assert_eq!(impact["unrecoverable"]["ledgers"], json!([ledger.get()]));
+
     // The cluster must not repair the ledger meanwhile.
     cluster.cli.run(&["bookie", "repairs", "--delay", "1h"]).expect_success();
     cluster.bookies[0].kill();
@@ -158,11 +165,50 @@ fn operators_see_abandoned_and_unwritable_ledgers() {
         let metrics = get(&http, "/metrics").1;
         let count = |kind| value(&metrics, &format!("inkfast_cluster_{kind}_ledgers"));
         metrics.contains("\ninkfast_cluster_open_ledgers")
-            && ["open", "abandoned", "unwritable"].map(count) == [2.0, 1.0, 1.0]
+            && ["open", "abandoned", "unwritable", "unrecoverable", "unreadable"].map(count)
+                == [2.0, 1.0, 1.0, 1.0, 0.0]
     });
     wait_until("the console lists the ledger", || {
         let listed: Value =
             serde_json::from_str(&get(&http, "/ledgers?only=unwritable").1).unwrap_or_default();
         listed["count"] == 1 && listed["ledgers"][0]["ledger"] == ledger.get()
     });
+}
+
+#[test]
+fn a_failed_recovery_leaves_an_abandoned_ledger() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    let striped = CreateOptions::default().with_replication(Replication::new(3, 2, 2).unwrap());
+    let ledger = crashed_writer::of_ledger(config(&cluster), striped, 3).get();
+    cluster.bookies[..2].iter_mut().for_each(Daemon::kill);
+    let impatient = cluster.cli.with_deadlines(&[("recovery", "1s")]);
+    impatient.run(&["ledger", "recover", &ledger.to_string()]).expect_failure(1);
+
+    let status = cluster.cli.run(&["status", "-o", "json"]).stdout;
+    let status: Value = serde_json::from_slice(&status).unwrap();
+    let count = |kind| status[format!("{kind}_ledgers")].as_u64().unwrap();
+    assert_eq!(["abandoned", "unreadable", "unrecoverable", "unwritable"].map(count), [1, 1, 1, 0]);
+    let listed = run_json(&cluster.cli, &["ledger", "list", "--state", "abandoned"]);
+    assert_eq!(column(&listed, "ledger"), json!([ledger]));
+
+    // `--all` recovers the ledgers in recovery, and no other abandoned ones.
+    cluster.bookies[..2].iter_mut().for_each(Daemon::restart);
+    assert_eq!(run_json(&cluster.cli, &["ledger", "recover", "--all"])["closed"], 1);
+}
+
+#[test]
+fn a_bookie_that_an_open_ledger_needs_is_protected_at_a_terminal() {
+    let cluster = Cluster::start(4);
+    let writer =
+        cluster.cli.writer(&["--ensemble", "4", "--write-quorum", "2", "--ack-quorum", "2"]);
+    let bookie = cluster.bookies[0].address.to_string();
+    let harm = format!("(ledger {}) would have no ack quorum", writer.ledger);
+    let read_only = ["bookie", "read-only", &bookie, "on"];
+    for args in [&read_only[..], &["bookie", "drain", &bookie]] {
+        let (status, printed) = cluster.cli.run_at_terminal(args);
+        assert!(status == Some(1) && printed.contains(&harm), "{printed}");
+    }
+
+    let scripted = cluster.cli.run(&read_only);
+    assert!(scripted.status == Some(0) && scripted.stderr.contains(&harm), "{scripted}");
 }

@@ -20,6 +20,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::bookies::{Bookie, Bookies};
 use crate::open_ledgers::OpenLedgers;
+use crate::unreadable::Unreadable;
 use crate::writers::{self, Report};
 
 /// How many ledgers are verified together. This bounds the memory when no replica has a verdict, as after a recovery of
@@ -73,6 +74,8 @@ pub(crate) struct Findings {
     pub(crate) open_ends: BTreeMap<LedgerId, EntryId>,
     /// The open ledgers, with their writers.
     pub(crate) open: OpenLedgers,
+    /// The ledgers that an outage has made unreadable.
+    pub(crate) unreadable: Unreadable,
     /// The closed ledgers that may have an entry without a complete replica.
     pub(crate) possibly_lost: Vec<ReportedLedger>,
     /// The open ledgers that a bookie has reported to be in limbo.
@@ -97,6 +100,7 @@ impl Findings {
     fn add_batch(&mut self, batch: Self) {
         self.open_ends.extend(batch.open_ends);
         self.open.extend(batch.open);
+        self.unreadable.extend(batch.unreadable);
         self.possibly_lost.extend(batch.possibly_lost);
         self.in_limbo.extend(batch.in_limbo);
     }
@@ -147,10 +151,13 @@ pub(crate) async fn run(
             bookies.add(joined);
         }
 
+        let roster = bookies.roster();
         for versioned in ledgers {
             observe(&versioned.value);
             let to_ask = bookies_to_ask(bookies, &versioned);
-            if !to_ask.is_empty() {
+            if to_ask.is_empty() {
+                findings.unreadable.observe(bookies, &roster, &versioned.value);
+            } else {
                 unverified.push((versioned.value, to_ask));
             }
         }
@@ -160,6 +167,7 @@ pub(crate) async fn run(
         }
     }
     findings.add_batch(verify(connections, bookies, &unverified).await);
+    findings.unreadable.finish(bookies);
     bookies.end_audit();
     Ok(findings)
 }
@@ -257,6 +265,11 @@ pub(crate) async fn verify(
             // The bookie was not asked, because it is down.
             None => {}
         }
+    }
+
+    let roster = bookies.roster();
+    for (ledger, _) in unverified {
+        findings.unreadable.observe(bookies, &roster, ledger);
     }
     findings
 }

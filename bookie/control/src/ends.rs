@@ -9,16 +9,21 @@ use inkfast::Client;
 use inkfast::placement::Rule;
 use inkfast_protocol::messages::{ENDS_MAX, Ends, GetEnds, LedgerEnd, kind};
 use inkfast_protocol::{
-    BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication, WriterId,
+    BookieId, Fragment, LedgerId, LedgerMetadata, LedgerState, Places, Replication, WriterId,
 };
 use inkfast_wire::Frame;
 use parking_lot::Mutex;
+
+use crate::bookies::Bookies;
 
 /// A ledger that is not closed.
 #[derive(Clone, Debug)]
 pub struct OpenLedger {
     pub(crate) id: LedgerId,
     writer: WriterId,
+    /// The log that the ledger is a segment of.
+    pub(crate) log: Option<String>,
+    pub(crate) is_in_recovery: bool,
     pub(crate) rule: Rule,
     /// The fragment that may still grow.
     pub(crate) fragment: Fragment,
@@ -60,9 +65,24 @@ impl OpenLedger {
         ledger.entry_count().is_none().then(|| Self {
             id: ledger.ledger,
             writer: ledger.writer,
+            log: ledger.log.clone(),
+            is_in_recovery: ledger.state == LedgerState::InRecovery,
             rule: Rule::of(ledger),
             fragment: ledger.last_fragment().clone(),
         })
+    }
+
+    /// Returns whether the ledger belongs to no log, and no recovery has begun. Its application then probably needs
+    /// further ledgers with the same rule.
+    pub(crate) const fn is_plain_and_unfenced(&self) -> bool {
+        self.log.is_none() && !self.is_in_recovery
+    }
+
+    /// Returns whether the ledger has left a bookie since it was scanned: the bookie was removed, or is stopped and has
+    /// no ledgers. A recheck after a drain meets such ledgers. Only the next scan can tell where they are now.
+    pub(crate) fn is_outdated(&self, bookies: &Bookies) -> bool {
+        let has_left = |id: &BookieId| bookies.get(*id).is_none_or(|bookie| !bookie.is_in_use());
+        self.fragment.ensemble.iter().any(has_left)
     }
 
     /// Merges what the bookies have reported about this ledger. Returns none unless one has reported a length.

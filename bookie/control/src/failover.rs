@@ -4,25 +4,26 @@
 //! The health check asks this about the roster as it is. A command asks it about the roster that it is about to make.
 //!
 //! A log can be taken over if it has fewer than 30,000 segments, and both of these hold:
-//! * Enough bookies of its open segment are running to fence the writer, and to write the last entries back.
+//! * Its open segment [can be recovered](availability::End::can_recover).
 //! * The writable bookies can form a new ensemble under the log's stored quorums, rack rule and group. A log without
 //!   stored options has those of its last segment.
 //!
 //! The check does not cover ACLs, or options that a program passes to its next takeover. The JSON field `blocked_logs`
 //! of `inkfast status` counts the logs that fail it, and those whose open segment has [lost its end](Obstacle::LostEnd).
 //!
-//! An *obstacle* is the reason why a takeover of a log would fail. A *place* is an index in an ensemble.
+//! An *obstacle* is the reason why a takeover of a log would fail.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use inkfast::placement::{self, Candidate, Purpose, Rule, Site, Vacancies};
+use inkfast::placement::{self, Candidate, Rule};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::log::SEGMENTS_MAX;
-use inkfast_protocol::{BookieId, Placement, Places, Replication};
+use inkfast_protocol::{BookieId, Placement, Replication};
 
-use crate::ends::{OpenLedger, places};
+use crate::availability::{self, repeatably};
+use crate::ends::OpenLedger;
 
 /// What the takeover of a log needs.
 #[derive(Clone, Copy, Debug)]
@@ -56,29 +57,36 @@ pub struct Failover {
 }
 
 impl Takeover<'_> {
+    /// Returns the creation of a ledger or a log, which needs only an ensemble.
+    pub(crate) const fn of_creation(rule: Rule) -> Self {
+        Self { rule, open: None, is_full: false }
+    }
+
     /// Returns the creation of a log with the default options, or with as many replicas as a smaller cluster has bookies.
     pub(crate) fn of_new_log(bookies: usize) -> Option<Self> {
         let size = bookies.min(Replication::DEFAULT.ensemble());
         let replication =
             Replication::new(size, size, size.min(Replication::DEFAULT.ack_quorum())).ok()?;
-        let rule = Rule { replication, placement: Placement::default() };
-        Some(Self { rule, open: None, is_full: false })
+        Some(Self::of_creation(Rule { replication, placement: Placement::default() }))
     }
 
     /// Returns the creation of a log with the default options.
     pub(crate) fn of_default_log() -> Self {
         let rule = Rule { replication: Replication::DEFAULT, placement: Placement::default() };
-        Self { rule, open: None, is_full: false }
+        Self::of_creation(rule)
     }
 }
 
 impl Failover {
     /// Prepares to judge takeovers with a roster.
     pub fn new(roster: Roster) -> Self {
-        let writable = roster.bookies.iter().filter(|(_, entry)| entry.is_writable());
-        let candidates =
-            writable.map(|(id, it)| Candidate::new(*id, Site::of(&it.registration), 1)).collect();
+        let candidates = availability::candidates(&roster);
         Self { roster, candidates, ensembles: HashMap::new() }
+    }
+
+    /// Returns the roster that takeovers are judged with.
+    pub(crate) const fn roster(&self) -> &Roster {
+        &self.roster
     }
 
     /// Returns why a takeover would fail, or `None` if it would succeed.
@@ -91,7 +99,7 @@ impl Failover {
         // Whether a new ensemble exists depends only on the rule, so the result is cached for other logs.
         let ensemble_obstacle = self.ensembles.entry(rule).or_insert_with(|| {
             // This is the function that a writer chooses its bookies with.
-            match placement::first_ensemble(&self.candidates, &self.roster, rule) {
+            match repeatably(|| placement::first_ensemble(&self.candidates, &self.roster, rule)) {
                 Ok(_) => None,
                 Err(inkfast::Error::NotEnoughBookies(why)) => Some(Obstacle::Ensemble(why.into())),
                 Err(error) => Some(Obstacle::Ensemble(error.to_string().into())),
@@ -101,50 +109,10 @@ impl Failover {
             return Some(obstacle.clone());
         }
 
-        if open.is_some_and(|open| !self.can_recover(open)) {
+        if open.is_some_and(|open| !availability::of_end(&self.roster, open).can_recover) {
             return Some(Obstacle::Recovery);
         }
         None
-    }
-
-    /// Returns whether the writer of a ledger has an ack quorum, after it has replaced what it can.
-    pub(crate) fn can_write(&self, open: &OpenLedger) -> bool {
-        self.has_ack_quorum(open, self.places(open, RosterEntry::is_writable), Purpose::Write)
-    }
-
-    /// A recovery must fence the writer, and write the last entries back. Read-only bookies accept both.
-    fn can_recover(&self, open: &OpenLedger) -> bool {
-        let running = self.places(open, |entry| entry.is_running);
-        open.rule.replication.is_fenced_by(running)
-            && self.has_ack_quorum(open, running, Purpose::Repair)
-    }
-
-    /// Returns whether every write set has an ack quorum among the `kept` places and the spare bookies. The bookies at
-    /// the other places are replaced as far as possible. `purpose` says whether a writer or a repair chooses the
-    /// replacements.
-    fn has_ack_quorum(&self, open: &OpenLedger, kept: Places, purpose: Purpose) -> bool {
-        let replication = open.rule.replication;
-        if replication.is_writable_on(kept) {
-            return true;
-        }
-
-        let ensemble = &open.fragment.ensemble;
-        let mut spares = self.candidates.clone();
-        spares.retain(|spare| !ensemble.contains(&spare.bookie));
-
-        let site_of = |id: &BookieId| Some(Site::of(&self.roster.bookies.get(id)?.registration));
-        let sites: Vec<_> = ensemble.iter().map(site_of).collect();
-        let vacant = (0..ensemble.len()).filter(|place| !kept.contains(*place)).collect();
-        let vacancies = Vacancies { ensemble, sites: &sites, places: vacant };
-        let replacements_by_place =
-            placement::replacements(&spares, open.rule, &vacancies, purpose);
-
-        let usable_places = kept.iter().chain(replacements_by_place.into_keys()).collect();
-        replication.is_writable_on(usable_places)
-    }
-
-    fn places(&self, open: &OpenLedger, is_included: fn(&RosterEntry) -> bool) -> Places {
-        places(&open.fragment, |id| self.roster.bookies.get(&id).is_some_and(is_included))
     }
 }
 

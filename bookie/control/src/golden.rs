@@ -18,13 +18,15 @@ use test_each_file::test_each_path;
 use tokio::time::Instant;
 
 use crate::audit::ReportedLedger;
-use crate::health::{Finding, causes, losses, stop};
+use crate::health::causes::{self, Causes, Scanned};
+use crate::health::{Finding, losses, stop};
 use crate::placement::Due;
 use crate::planner::plans::{self, Targets};
 use crate::recovery::fate::{self, Evidence};
-use crate::repair::due::{FailedTargets, Outages, sort_by_urgency};
+use crate::repair::due::{FailedTargets, Leaving, Outages, sort_by_urgency, urgency};
 use crate::retention::decision::{self, LogState};
 use crate::topology::Topology;
+use crate::unreadable::Unreadable;
 use crate::withdrawal::Assessment;
 use crate::writers::{self, Report};
 
@@ -36,13 +38,18 @@ test_each_path! { in "./bookie/control/testscripts" as control_does => run }
 
 fn run(script: &Path) {
     fastrand::seed(0);
-    let mut runner =
-        Runner { cluster: Cluster::default(), outages: Outages::default(), now: Instant::now() };
+    let mut runner = Runner {
+        cluster: Cluster::default(),
+        scanned: None,
+        outages: Outages::default(),
+        now: Instant::now(),
+    };
     goldenscript::run(&mut runner, script).unwrap();
 }
 
 struct Runner {
     cluster: Cluster,
+    scanned: Option<Unreadable>,
     outages: Outages,
     now: Instant,
 }
@@ -54,6 +61,7 @@ impl goldenscript::Runner for Runner {
         let lines = match command.name.as_str() {
             "status" => self.status(command),
             "blocked" => self.blocked(),
+            "scan" => self.scan(),
             "losses" => self.losses(command),
             "can-stop" => self.can_stop(command),
             "shown-writer" => self.shown_writer(command),
@@ -72,19 +80,28 @@ impl goldenscript::Runner for Runner {
 impl Runner {
     /// `status [now=MS]`
     fn status(&self, command: &Command) -> Vec<String> {
-        let cluster = &self.cluster;
-        let now_ms = option(command, "now").unwrap_or(0);
-        let (findings, _) =
-            causes::find(&cluster.members, &cluster.bookies(), &cluster.logs(), now_ms);
+        let findings = self.causes(option(command, "now").unwrap_or(0)).findings;
         let line = |it: Finding| format!("{:?} {}: {}", it.severity, it.code.name(), it.text);
         or("healthy", findings.into_iter().map(line).collect())
     }
 
     /// `blocked`: the logs that could not be taken over.
     fn blocked(&self) -> Vec<String> {
+        or("none", self.causes(0).blocked_logs.into_keys().collect())
+    }
+
+    /// `scan`: keeps the unreadable ledgers. The later commands are then rechecks, which do not look for them again.
+    fn scan(&mut self) -> Vec<String> {
+        self.scanned = Some(self.cluster.unreadable());
+        Vec::new()
+    }
+
+    fn causes(&self, now_ms: u64) -> Causes {
         let cluster = &self.cluster;
-        let (_, blocked) = causes::find(&cluster.members, &cluster.bookies(), &cluster.logs(), 0);
-        or("none", blocked.into_keys().collect())
+        let current = cluster.unreadable();
+        let unreadable = self.scanned.as_ref().unwrap_or(&current);
+        let scanned = Scanned { logs: &cluster.logs(), open: &cluster.open(), unreadable };
+        causes::find(&cluster.members, &cluster.bookies(), scanned, now_ms)
     }
 
     /// `losses REPORT...`: judges the newest ledger by a report from each place. A report is `silent`, or has a letter for
@@ -113,8 +130,8 @@ impl Runner {
         let cluster = &self.cluster;
         let stopped = positional(command).map(|name| cluster.id(name)).collect();
         let (bookies, logs) = (cluster.bookies(), cluster.logs());
-        let found =
-            stop::of_bookies(&bookies, &logs, &cluster.ledgers, &cluster.abandoned, &stopped);
+        let abandoned = cluster.open().abandoned().collect();
+        let found = stop::of_bookies(&bookies, &logs, &cluster.ledgers, &abandoned, &stopped);
         let warnings = found.warnings.iter().map(|warning| format!("warning: {warning}"));
         warnings.chain(or("yes", found.reasons)).collect()
     }
@@ -130,11 +147,11 @@ impl Runner {
         let flags = [
             (found.is_needed_for_its_rack, "needed for its rack"),
             (found.violates_strict_rule, "violates a strict rule"),
-            (found.has_no_target, "no target"),
         ];
         let flags =
             flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text.to_owned());
-        or("harmless", found.blocked.into_iter().chain(found.misplaced).chain(flags).collect())
+        let harms = [found.blocked, found.misplaced, found.without_target].into_iter().flatten();
+        or("harmless", harms.chain(flags).collect())
     }
 
     /// `repairs [after=SECONDS] [returned=BOOKIE] [failures=COUNT]`: what each running bookie repairs, in order, after
@@ -151,13 +168,14 @@ impl Runner {
         let targets = Targets::new(roster.into(), &Intents::default());
         let mut lines = Vec::new();
         let ledgers_by_bookie = bookies.iter().map(|it| (it.id, it.ledgers.to_vec())).collect();
+        let listed = Leaving { ledgers_by_bookie, ..Leaving::default() };
         let metadata = |id| self.cluster.ledgers.iter().find(|it| it.ledger == id).unwrap();
         for own in &roles.running {
-            let mut all_due = roles.due(*own, &ledgers_by_bookie);
+            let mut all_due = roles.due(*own, &listed);
             for due in &mut all_due {
                 let marked = bookies.iter().filter(|it| it.incomplete.contains_key(&due.ledger));
                 let marked = marked.map(|it| it.id).collect();
-                due.rank(&roles, metadata(due.ledger), &marked);
+                due.urgency = urgency(&targets.roster, metadata(due.ledger), &marked);
             }
             sort_by_urgency(&mut all_due);
             for due in all_due {

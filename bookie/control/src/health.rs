@@ -16,8 +16,8 @@
 //! An *obstacle* is the reason why a takeover of a log would fail.
 //!
 //! The result is a list of findings. [`Code`] has all their kinds, and [`Severity`] says which make a cluster unhealthy.
-//! A bookie that an operator has drained or made read-only is no finding, unless a takeover needs it. The finding about
-//! a metastore that was rolled back replaces all others.
+//! A bookie that an operator has drained or made read-only is no finding, unless a ledger or a log needs it. The finding
+//! about a metastore that was rolled back replaces all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,8 +38,10 @@ use crate::failover::Obstacle;
 use crate::logs::Logs;
 use crate::text::{NAMED_MAX, RECOVER_ABANDONED, Sample, subject, up_to};
 use crate::topology::{Misplacement, Topology};
+use crate::unreadable::Unreadable;
 use crate::{audit, clocks, probe};
 
+use causes::{Causes, Scanned};
 use losses::Losses;
 
 pub use crate::logs::ArchivedLog;
@@ -50,6 +52,7 @@ pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
 pub use stop::{Daemons, Objections, StopCheck};
+pub use unavailable::Unavailable;
 
 mod archive;
 mod blocked;
@@ -64,6 +67,7 @@ mod outage;
 mod readiness;
 mod recovery;
 pub(crate) mod stop;
+mod unavailable;
 mod warnings;
 
 /// The state of all daemons and replicas, and what is wrong with it.
@@ -83,8 +87,8 @@ pub struct Health {
     pub open_ends: BTreeMap<LedgerId, EntryId>,
     /// The open ledgers, with their writers at the time of the scan.
     pub open: Arc<OpenLedgers>,
-    /// The open ledgers whose writer would have no ack quorum now.
-    pub unwritable: BTreeSet<LedgerId>,
+    /// The ledgers that cannot be read, recovered or written now.
+    pub unavailable: Unavailable,
     /// The ledgers whose replicas are in the wrong racks or group.
     pub misplaced: Arc<BTreeMap<LedgerId, Misplacement>>,
     /// The logs that could not be taken over now, each with the reason.
@@ -103,6 +107,10 @@ pub struct Health {
     pub findings: Vec<Finding>,
     /// The open ledgers whose end no recovery can decide.
     lost_ends: BTreeSet<LedgerId>,
+    /// The closed ledgers with an entry that no bookie has.
+    lost_entries: BTreeSet<LedgerId>,
+    /// The ledgers that were unreadable at the time of the scan.
+    unreadable: Arc<Unreadable>,
     /// The findings that only another scan can change.
     scan_findings: Vec<Finding>,
     /// The error of a ledger whose metadata this release cannot decode.
@@ -160,8 +168,14 @@ impl Health {
             Responses::read(client, store, &roster),
             audit::run(client, &mut bookies, &mut observe_all),
         );
-        let audit::Findings { open_ends, open, possibly_lost, mut in_limbo, undecodable } =
-            audited?;
+        let audit::Findings {
+            open_ends,
+            open,
+            unreadable,
+            possibly_lost,
+            mut in_limbo,
+            undecodable,
+        } = audited?;
         let (members, responses) = responses?;
 
         let decommissioned =
@@ -190,6 +204,8 @@ impl Health {
             archived_logs,
             archive_lag,
             lost_ends,
+            lost_entries: losses.proven().collect(),
+            unreadable: Arc::new(unreadable),
             scan_findings,
             undecodable,
             ..Self::new(members, bookies, scanned_at)
@@ -219,6 +235,8 @@ impl Health {
             archived_logs: self.archived_logs.clone(),
             archive_lag: self.archive_lag.clone(),
             lost_ends: self.lost_ends.clone(),
+            lost_entries: self.lost_entries.clone(),
+            unreadable: Arc::clone(&self.unreadable),
             scan_findings,
             undecodable: self.undecodable.clone(),
             ..Self::new(members, bookies, self.scanned_at)
@@ -252,7 +270,7 @@ impl Health {
             incomplete: Arc::default(),
             open_ends: BTreeMap::new(),
             open: Arc::default(),
-            unwritable: BTreeSet::new(),
+            unavailable: Unavailable::default(),
             misplaced: Arc::default(),
             blocked_logs: BTreeMap::new(),
             missing_since_restore: BTreeSet::new(),
@@ -262,12 +280,14 @@ impl Health {
             rebalances: Vec::new(),
             findings: Vec::new(),
             lost_ends: BTreeSet::new(),
+            lost_entries: BTreeSet::new(),
+            unreadable: Arc::default(),
             scan_findings: Vec::new(),
             undecodable: None,
         }
     }
 
-    /// Sets the findings and the blocked logs, and reads the few keys that concern the whole cluster.
+    /// Sets the findings and what is unavailable, and reads the few keys that concern the whole cluster.
     async fn judge(
         &mut self,
         catalog: &Catalog,
@@ -280,7 +300,13 @@ impl Health {
         }
 
         let bookies = &self.bookies;
-        let (causes, mut blocked_logs) = causes::find(&self.members, bookies, logs, unix_time_ms());
+        let scanned = Scanned { logs, open: &self.open, unreadable: &self.unreadable };
+        let Causes { findings: causes, mut blocked_logs, mut unavailable } =
+            causes::find(&self.members, bookies, scanned, unix_time_ms());
+
+        // A roster does not show what the bookies have lost.
+        unavailable.unreadable.extend(&self.lost_entries);
+        unavailable.unrecoverable.extend(&self.lost_ends);
         for (name, takeover) in logs.takeovers() {
             if takeover.open.is_some_and(|open| self.lost_ends.contains(&open.id)) {
                 blocked_logs.insert(name.to_owned(), Obstacle::LostEnd);
@@ -305,7 +331,7 @@ impl Health {
         findings.sort_by_key(|finding| finding.severity);
         self.findings = findings;
         self.blocked_logs = blocked_logs;
-        self.unwritable = self.open.unwritable(self.bookies.roster());
+        self.unavailable = unavailable;
         self.first_ledger = history.point().first_ledger;
         self.rebalances = catalog.rebalances().await?;
         Ok(())

@@ -17,6 +17,7 @@
 //! # Questions
 //! | Question | Module |
 //! |---|---|
+//! | Could this ledger be read, recovered and written with this roster? | [`availability`] |
 //! | Could this log be taken over with this roster? | [`failover`] |
 //! | Is every record replicated, and could every log be taken over? May these daemons stop? | [`health`] |
 //! | What would break if this bookie accepted no more writes? | [`withdrawal`] |
@@ -59,6 +60,7 @@
 
 mod absence;
 pub mod audit;
+pub mod availability;
 pub mod bookies;
 mod clocks;
 pub mod cluster_scan;
@@ -84,5 +86,6 @@ pub mod roster;
 mod test_support;
 pub mod text;
 pub mod topology;
+mod unreadable;
 pub mod withdrawal;
 pub mod writers;

@@ -1,24 +1,20 @@
-//! The open ledgers of a scan: which have lost their writer, and which could not be written.
+//! The open ledgers of a scan, and which of them have lost their writer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use inkfast_catalog::roster::Roster;
-use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 
 use crate::ends::OpenLedger;
-use crate::failover::Failover;
 use crate::writers::Writer;
 
-/// The open ledgers, including the segments of logs. A ledger in recovery is not open.
+/// The ledgers that are not closed, including the segments of logs. One in recovery counts as abandoned.
 #[derive(Debug, Default)]
 pub struct OpenLedgers(BTreeMap<LedgerId, (OpenLedger, Writer)>);
 
 impl OpenLedgers {
-    /// Adds a ledger if it is open.
+    /// Adds a ledger unless it is closed.
     pub(crate) fn add(&mut self, metadata: &LedgerMetadata, writer: Writer) {
-        if metadata.state == LedgerState::Open
-            && let Some(open) = OpenLedger::of(metadata)
-        {
+        if let Some(open) = OpenLedger::of(metadata) {
             self.0.insert(metadata.ledger, (open, writer));
         }
     }
@@ -32,7 +28,7 @@ impl OpenLedgers {
         self.0.len()
     }
 
-    /// Returns the writer of a ledger, unless the ledger is not open.
+    /// Returns the writer of a ledger, unless the ledger is closed.
     pub fn writer(&self, ledger: LedgerId) -> Option<Writer> {
         self.0.get(&ledger).map(|(_, writer)| *writer)
     }
@@ -42,10 +38,8 @@ impl OpenLedgers {
         self.0.iter().filter(|(_, (_, writer))| writer.is_gone()).map(|(ledger, _)| *ledger)
     }
 
-    /// Returns the ledgers whose writer would have no ack quorum with a roster, even with spare bookies.
-    pub(crate) fn unwritable(&self, roster: Roster) -> BTreeSet<LedgerId> {
-        let failover = Failover::new(roster);
-        let open = self.0.values().map(|(open, _)| open);
-        open.filter(|open| !failover.can_write(open)).map(|open| open.id).collect()
+    /// Returns the ledgers with their writers, in the order of their ids.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(OpenLedger, Writer)> {
+        self.0.values()
     }
 }

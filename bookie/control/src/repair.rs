@@ -5,7 +5,7 @@
 //! delays its repair, or two, of whose intents the metastore accepts one.
 //!
 //! A round lists the ledgers of the leaving bookies, and reads only those that this bookie owns and has yet to plan.
-//! It plans a ledger again if the list shows that it has become more urgent, as when a drained replica is marked.
+//! It ranks a ledger again if the list shows that it may have become more urgent, as when a drained replica is marked.
 //!
 //! A ledger is *due* if it must be repaired.
 
@@ -32,9 +32,10 @@ use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 use crate::topology::Topology;
 
-use due::{Due, FailedTargets, Outages, Roles, URGENCY_MIN};
-use owner::owner;
-use ranking::Leaving;
+use due::{Due, FailedTargets, Outages, Ranks, Roles, URGENCY_MIN};
+
+pub use due::urgency;
+pub use ranking::marked_replicas;
 
 mod abandoned;
 pub(crate) mod due;
@@ -54,9 +55,10 @@ struct Repairs {
     bookie: BookieId,
     /// The ledgers that cannot be repaired before they are recovered.
     awaiting_recovery: Mutex<BTreeSet<LedgerId>>,
-    failed_targets: Mutex<FailedTargets>,
     /// Whether some of them were recovered since the last round of repairs.
     has_recovered: AtomicBool,
+    failed_targets: Mutex<FailedTargets>,
+    ranks: Mutex<Ranks>,
 }
 
 /// What the plans of one round share.
@@ -88,6 +90,7 @@ pub async fn run(
         bookie,
         awaiting_recovery: Mutex::default(),
         failed_targets: Mutex::default(),
+        ranks: Mutex::default(),
         has_recovered: AtomicBool::new(false),
     };
     tokio::join!(repairs.plan_all(), repairs.recover_abandoned(awaiting_end));
@@ -166,9 +169,7 @@ impl Repairs {
             let changed = intents.all.iter().filter_map(|(ledger, known)| {
                 Some((*ledger, known.version, roles.without_obsolete(&known.value, roster)?))
             });
-            changed
-                .filter(|(ledger, ..)| owner(*ledger, &roles.running) == Some(self.bookie))
-                .collect()
+            changed.filter(|(ledger, ..)| roles.planner_of(*ledger) == Some(self.bookie)).collect()
         };
         let catalog = self.planner.client.catalog();
         let cancelled = stream::iter(obsolete).map(|(ledger, version, rest)| async move {
@@ -182,8 +183,8 @@ impl Repairs {
     /// delays no other.
     async fn round(&self, watched: &Roles) -> Result<Backlog, Error> {
         let catalog = self.planner.client.catalog();
-        let Leaving { ledgers_by_bookie, mut marked } = ranking::list(catalog, watched).await?;
-        let listed_count: usize = ledgers_by_bookie.values().map(Vec::len).sum();
+        let listed = ranking::list(catalog, watched).await?;
+        let listed_count: usize = listed.ledgers_by_bookie.values().map(Vec::len).sum();
 
         // The watched roster may be outdated after an outage of the metastore, so a read confirms the roles before any
         // replica moves.
@@ -192,20 +193,19 @@ impl Repairs {
         } else {
             watched.confirmed_by(&*catalog.roster().await?)
         };
-        let mut due = roles.due(self.bookie, &ledgers_by_bookie);
-        for due in &mut due {
-            due.estimate(&roles, &marked.remove(&due.ledger).unwrap_or_default());
-        }
+        let due = roles.due(self.bookie, &listed);
         let due_count = due.len();
         self.failed_targets.lock().keep(&due);
+        self.ranks.lock().keep(&due);
 
         let mut unplanned = self.unplanned(due, watched);
         if unplanned.is_empty() {
             self.awaiting_recovery.lock().clear();
             return Ok(Backlog { due_count, key_count: listed_count });
         }
-        let logs = ranking::rank(catalog, &roles, &mut unplanned).await?;
         let targets = self.planner.targets().await?;
+        let logs = ranking::rank(catalog, &targets.roster, &roles, &mut unplanned).await?;
+        self.ranks.lock().note(&unplanned);
         let round = &Round { topology: Topology::running(&targets.roster), roles, targets, logs };
 
         let plan = |due: Due| async move { (due.ledger, self.plan(round, &due).await) };
@@ -238,11 +238,15 @@ impl Repairs {
         Ok(Backlog { due_count, key_count })
     }
 
-    /// Returns the due ledgers that their intents do not cover, and this bookie's other ledgers with a failed move.
+    /// Returns the due ledgers that their intents do not cover, or whose urgency may have risen, and this bookie's other
+    /// ledgers with a failed move.
     fn unplanned(&self, mut due: Vec<Due>, watched: &Roles) -> Vec<Due> {
         let intents = self.planner.intents.borrow();
-        due.retain(|due| {
-            !intents.all.get(&due.ledger).is_some_and(|intent| due.is_covered_by(&intent.value))
+        let ranks = self.ranks.lock();
+        due.retain_mut(|due| {
+            let is_ranked = ranks.recall(due);
+            let intent = intents.all.get(&due.ledger);
+            !is_ranked || !intent.is_some_and(|intent| due.is_covered_by(&intent.value))
         });
 
         // The ledger of a failed move may have been deleted since. It is not due then, but its intent must go.
@@ -250,9 +254,14 @@ impl Repairs {
         for (&ledger, intent) in &intents.all {
             if intent.value.failure().is_some()
                 && !included.contains(&ledger)
-                && owner(ledger, &watched.running) == Some(self.bookie)
+                && watched.planner_of(ledger) == Some(self.bookie)
             {
-                due.push(Due { ledger, leaving: BTreeSet::new(), urgency: URGENCY_MIN });
+                due.push(Due {
+                    ledger,
+                    leaving: BTreeSet::new(),
+                    lacking: BTreeSet::new(),
+                    urgency: URGENCY_MIN,
+                });
             }
         }
         due

@@ -9,6 +9,8 @@ pub const REVIEW: &str = "review `inkfast log retain --matching '*'` and `inkfas
                           resume-retention`";
 /// What an operator does about open ledgers without a writer.
 pub const RECOVER_ABANDONED: &str = "run `inkfast ledger recover --abandoned`";
+/// What an operator does if ledgers or logs need one more bookie.
+pub const ADD_SPARE: &str = "start another bookie with the same rack and group";
 /// How many logs or ledgers a message names.
 pub(crate) const NAMED_MAX: usize = 3;
 

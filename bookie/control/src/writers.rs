@@ -93,15 +93,15 @@ impl<'a> WriterQuery<'a> {
         Self { client, request_timeout, silent: BTreeSet::new() }
     }
 
-    /// Returns the writer of each open ledger among `ledgers`. A bookie that fails delays only one call.
+    /// Returns the writer of each ledger among `ledgers` that is not closed. A bookie that fails delays only one call.
     pub async fn writers(
         &mut self,
         roster: &Roster,
         ledgers: &[LedgerMetadata],
     ) -> BTreeMap<LedgerId, Writer> {
-        let open = || ledgers.iter().filter(|ledger| ledger.state == LedgerState::Open);
         let mut ledgers_by_bookie = BTreeMap::<_, Vec<_>>::new();
-        for ledger in open() {
+        // Nobody is asked about a ledger in recovery, because `judge` then needs no response.
+        for ledger in ledgers.iter().filter(|ledger| ledger.state == LedgerState::Open) {
             for &bookie in &ledger.last_fragment().ensemble {
                 if is_writable(roster, bookie) && !self.silent.contains(&bookie) {
                     ledgers_by_bookie.entry(bookie).or_default().push(ledger);
@@ -125,7 +125,7 @@ impl<'a> WriterQuery<'a> {
             let report_of = |bookie| reports.get(&(ledger.ledger.get(), bookie)).copied();
             (ledger.ledger, judge_for_operator(ledger, roster, report_of))
         };
-        open().map(writer_of).collect()
+        ledgers.iter().filter(|ledger| ledger.entry_count().is_none()).map(writer_of).collect()
     }
 
     /// Returns what a bookie reports about its replicas of some ledgers, or `None` if it fails.
@@ -189,9 +189,9 @@ pub(crate) async fn find(
 
 /// Judges a writer for a command or a metric, from the reports that have arrived.
 ///
-/// Only writable bookies are observers, because a full one refuses the sessions of live writers too. The writer also
-/// counts as unknown if the bookies that are not running could form an ack quorum: they may only be cut
-/// off from the metastore, and still confirm its entries.
+/// Only writable bookies are observers, because a full one refuses the sessions of live writers too. Until a recovery
+/// has begun, the writer also counts as unknown if the bookies that are not running could form an ack quorum: they may
+/// only be cut off from the metastore, and still confirm its entries.
 pub(crate) fn judge_for_operator(
     ledger: &LedgerMetadata,
     roster: &Roster,
@@ -201,8 +201,10 @@ pub(crate) fn judge_for_operator(
     let observers = fragment.ensemble.iter().filter(|bookie| is_writable(roster, **bookie));
     let reports = observers.map(|bookie| report_of(*bookie).unwrap_or(Report::Silent));
     let running = places(fragment, |bookie| roster.is_running(bookie));
+    let may_write_unseen =
+        ledger.state == LedgerState::Open && !ledger.replication.is_fenced_by(running);
     match judge(ledger, &Vec::from_iter(reports)) {
-        Writer::Gone { .. } if !ledger.replication.is_fenced_by(running) => Writer::Unknown,
+        Writer::Gone { .. } if may_write_unseen => Writer::Unknown,
         writer => writer,
     }
 }

@@ -5,51 +5,48 @@ use std::cmp::Reverse;
 use futures::future::join_all;
 use inkfast_catalog::roster::Roster;
 use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_protocol::LedgerId;
+use inkfast_control::repair::{marked_replicas, urgency};
+use inkfast_protocol::{BookieId, LedgerId};
 
 /// How many ledgers are read at once. Their reads share requests.
 const READS_MAX: usize = 256;
 
-/// Returns the ledgers with those first that miss the most replicas.
+/// Returns the ledgers with those first that have the fewest replicas left besides those of the bookie `own`.
 pub(super) async fn by_urgency(
     catalog: &Catalog,
+    own: BookieId,
     ledgers: &[LedgerId],
 ) -> Result<Vec<LedgerId>, CatalogError> {
     let roster = catalog.roster().await?;
     let mut ranked = Vec::with_capacity(ledgers.len());
     for batch in ledgers.chunks(READS_MAX) {
-        let reads = batch.iter().map(|ledger| missing_replicas(catalog, &roster, *ledger));
+        let reads = batch.iter().map(|ledger| urgency_of(catalog, &roster, own, *ledger));
         for (ledger, outcome) in batch.iter().zip(join_all(reads).await) {
-            let missing_count = match outcome {
-                Ok(count) => count,
+            let urgency = match outcome {
+                Ok(urgency) => urgency,
                 Err(error) if error.is_metastore_unavailable() => return Err(error),
                 // A ledger with unreadable metadata goes last, and its check reports the error.
                 Err(_) => 0,
             };
-            ranked.push((Reverse(missing_count), *ledger));
+            ranked.push((Reverse(urgency), *ledger));
         }
     }
     ranked.sort_unstable();
     Ok(ranked.into_iter().map(|(_, ledger)| ledger).collect())
 }
 
-/// Counts the replicas of a ledger that are marked as incomplete, or whose bookies are down.
-async fn missing_replicas(
+/// Ranks a ledger as a repair would. One that does not exist goes last.
+async fn urgency_of(
     catalog: &Catalog,
     roster: &Roster,
+    own: BookieId,
     ledger: LedgerId,
-) -> Result<usize, CatalogError> {
+) -> Result<u32, CatalogError> {
     let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(0) };
-    let mut missing_count = 0;
-    for bookie in known.value.bookies() {
-        let is_running = roster.bookies.get(&bookie).is_some_and(|entry| entry.is_running);
-        let record = catalog.replica_record(bookie, ledger).await?;
-        let is_marked = record.is_some_and(|record| record.missing.is_some());
-        if !is_running || is_marked {
-            missing_count += 1;
-        }
-    }
-    Ok(missing_count)
+    let mut marked = marked_replicas(catalog, roster, &known.value).await?;
+    // A restored metastore has forgotten the marks of the replicas that are being refilled.
+    marked.insert(own);
+    Ok(urgency(roster, &known.value, &marked))
 }
 
 #[cfg(test)]
@@ -59,13 +56,13 @@ mod tests {
 
     use inkfast_catalog::{Cookie, Registration};
     use inkfast_metastore::{MemoryMetastore, Metastore};
-    use inkfast_protocol::{BookieId, LedgerMetadata, Replication, WriterId};
+    use inkfast_protocol::{LedgerMetadata, Replication, WriterId};
     use uuid::Uuid;
 
     use super::*;
 
     #[tokio::test]
-    async fn marked_replicas_and_bookies_that_are_down_make_a_refill_urgent() {
+    async fn the_ledgers_with_the_fewest_replicas_are_refilled_first() {
         let store = Arc::new(MemoryMetastore::new());
         let catalog = Catalog::new(store.clone());
         let [own, second, third, down] = [1, 2, 3, 4].map(|id| BookieId(Uuid::from_u128(id)));
@@ -78,9 +75,9 @@ mod tests {
         }
 
         let mut ledgers = Vec::new();
-        for last in [third, down, down] {
+        for (last, write_quorum) in [(third, 3), (down, 3), (down, 3), (third, 2)] {
             let ledger = catalog.next_ledger_id().await.unwrap();
-            let replication = Replication::new(3, 3, 2).unwrap();
+            let replication = Replication::new(3, write_quorum, 2).unwrap();
             let writer = WriterId(Uuid::from_u128(5));
             let metadata =
                 LedgerMetadata::new(ledger, writer, replication, vec![own, second, last]);
@@ -89,7 +86,7 @@ mod tests {
         }
         catalog.mark_replica(second, ledgers[2]).await.unwrap();
 
-        let sorted = by_urgency(&catalog, &ledgers).await.unwrap();
-        assert_eq!(sorted, [ledgers[2], ledgers[1], ledgers[0]]);
+        let sorted = by_urgency(&catalog, own, &ledgers).await.unwrap();
+        assert_eq!(sorted, [ledgers[2], ledgers[1], ledgers[3], ledgers[0]]);
     }
 }

@@ -180,6 +180,7 @@ impl Registrar {
             room_bytes: Some(self.directories.room_bytes()),
             knows_archivers: true,
             corrects_all_ledgers: true,
+            ranks_by_replicas: true,
             read_only: why_read_only.map(str::to_owned),
             process: self.process.to_string(),
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),

@@ -240,7 +240,9 @@ impl Checks {
         // do.
         let refills = first_attempts.iter().filter(|ledger| self.to_refill.contains(ledger));
         if refills.count() > 1
-            && let Ok(sorted) = by_urgency(self.replicas.client.catalog(), &first_attempts).await
+            && let Ok(sorted) =
+                by_urgency(self.replicas.client.catalog(), self.replicas.bookie, &first_attempts)
+                    .await
         {
             first_attempts = sorted;
         }

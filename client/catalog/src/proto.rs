@@ -109,6 +109,9 @@ pub struct Registration {
     /// Whether the bookie can correct the placement of all ledgers. Bookies of earlier releases each correct a share.
     #[prost(bool, tag = "17")]
     pub corrects_all_ledgers: bool,
+    /// Whether the bookie ranks repairs by the replicas that are left. Earlier releases count the missing bookies.
+    #[prost(bool, tag = "18")]
+    pub ranks_by_replicas: bool,
 }
 /// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

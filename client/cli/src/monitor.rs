@@ -203,7 +203,8 @@ impl Monitor {
         };
         match within(RECHECK_TIMEOUT, scan.recheck(client, store)).await {
             Ok(health) => {
-                self.schedule.lock().on_recheck(!health.blocked_logs.is_empty());
+                let has_outage = !health.blocked_logs.is_empty() || !health.unavailable.is_empty();
+                self.schedule.lock().on_recheck(has_outage);
                 let health = Arc::new(health);
                 self.record(began, Some(&health));
                 self.state().on_health(began, health, to_unix_ms(SystemTime::now()));

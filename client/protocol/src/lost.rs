@@ -220,33 +220,37 @@ impl LedgerMetadata {
         (fragment, last): (&Fragment, Option<EntryId>),
         is_available: impl Fn(BookieId) -> bool,
     ) -> Places {
+        let mut places = Places::default();
+        for entry in self.entry_of_each_write_set((fragment, last)) {
+            let write_set = || self.replication.write_set(entry);
+            let has_source = write_set().any(|place| is_available(fragment.ensemble[place]));
+            if !has_source {
+                places = places.union(write_set().collect());
+            }
+        }
+        places
+    }
+
+    /// Returns the first entry of each write set in a fragment. Lost entries and entries after `last` do not count, so
+    /// a write set may have none.
+    #[doc(hidden)]
+    pub fn entry_of_each_write_set(
+        &self,
+        (fragment, last): (&Fragment, Option<EntryId>),
+    ) -> Vec<u64> {
         let lost = self.lost_entries();
         let period = self.replication.ensemble() as u64;
-        let mut places = Places::default();
-        // All entries of a stripe have the same write set, so the first entry of each stands for the others.
-        for stripe_first in fragment.first.get()..fragment.first.get() + period {
-            let has_source = self
-                .replication
-                .write_set(stripe_first)
-                .any(|place| is_available(fragment.ensemble[place]));
-            if has_source {
-                continue;
-            }
-
-            // Find the first entry of the stripe that is not lost.
-            let mut entry = stripe_first;
+        let mut entries = Vec::new();
+        for mut entry in fragment.first.get()..fragment.first.get() + period {
             while let Some(range) = lost.range_of(EntryId::new(entry)) {
                 // Jump to the first entry of the stripe after this range.
                 entry += (range.last.get() + 1 - entry).next_multiple_of(period);
             }
-            let is_needed = last.is_some_and(|last| entry <= last.get());
-            if is_needed {
-                for place in self.replication.write_set(stripe_first) {
-                    places.insert(place);
-                }
+            if last.is_some_and(|last| entry <= last.get()) {
+                entries.push(entry);
             }
         }
-        places
+        entries
     }
 }
 

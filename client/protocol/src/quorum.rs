@@ -102,7 +102,7 @@ impl Replication {
     /// Returns how many more acknowledgements an entry needs to be written.
     #[doc(hidden)]
     pub fn acknowledgements_needed(&self, entry: u64, acknowledged: Places) -> usize {
-        self.ack_quorum.saturating_sub(self.count(entry, acknowledged))
+        self.ack_quorum.saturating_sub(self.replicas_of(entry, acknowledged))
     }
 
     /// Returns whether an entry was certainly never written, given that the bookies in `without` never stored
@@ -115,7 +115,7 @@ impl Replication {
     /// Returns how many more bookies must report an entry as absent to prove that it was never written.
     #[doc(hidden)]
     pub fn absences_needed(&self, entry: u64, without: Places) -> usize {
-        (self.count(entry, without.complement()) + 1).saturating_sub(self.ack_quorum)
+        (self.replicas_of(entry, without.complement()) + 1).saturating_sub(self.ack_quorum)
     }
 
     /// Returns whether fencing the bookies in `fenced` stops all writes: every write set has fewer than Qa
@@ -136,7 +136,7 @@ impl Replication {
     /// accept adds.
     #[doc(hidden)]
     pub fn is_writable_on(&self, live: Places) -> bool {
-        self.write_sets().all(|entry| self.count(entry, live) >= self.ack_quorum)
+        self.write_sets().all(|entry| self.replicas_of(entry, live) >= self.ack_quorum)
     }
 
     /// Returns whether a ledger can be created if only the bookies in `live` are writable, and only those in
@@ -152,13 +152,13 @@ impl Replication {
     /// Returns whether every write set includes at least one of the bookies in `live`.
     #[doc(hidden)]
     pub fn is_readable_on(&self, live: Places) -> bool {
-        self.write_sets().all(|entry| self.count(entry, live) > 0)
+        self.write_sets().all(|entry| self.replicas_of(entry, live) > 0)
     }
 
     /// Returns the fewest bookies in `live` that any write set has.
     #[doc(hidden)]
     pub fn replicas_on(&self, live: Places) -> usize {
-        self.write_sets().map(|entry| self.count(entry, live)).min().unwrap_or(0)
+        self.write_sets().map(|entry| self.replicas_of(entry, live)).min().unwrap_or(0)
     }
 
     /// Returns one entry for each distinct write set. The write sets repeat after E entries.
@@ -166,7 +166,9 @@ impl Replication {
         0..self.ensemble as u64
     }
 
-    fn count(&self, entry: u64, places: Places) -> usize {
+    /// Returns how many places of an entry's write set are among `places`.
+    #[doc(hidden)]
+    pub fn replicas_of(&self, entry: u64, places: Places) -> usize {
         self.write_set(entry).filter(|&place| places.contains(place)).count()
     }
 }

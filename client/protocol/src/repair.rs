@@ -31,6 +31,10 @@ pub enum Impact {
 
 impl LedgerMetadata {
     /// Returns the impact on the ledger if these bookies are down, or `None` if it uses none of them.
+    ///
+    /// The result is too optimistic for an open ledger, because a recovery must also write entries back. Whether it can
+    /// depends on the spare bookies, which the metadata does not know.
+    #[deprecated = "use `inkfast bookie check-impact`, which also knows the spare bookies"]
     pub fn impact_without(&self, down: &BTreeSet<BookieId>) -> Option<Impact> {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         let impact_on = |fragment: &Fragment| {
@@ -186,6 +190,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(deprecated, reason = "released programs use this")]
     fn the_worst_fragment_decides_the_impact() {
         let without = |metadata: &LedgerMetadata, down: &[u128]| {
             metadata.impact_without(&down.iter().copied().map(bookie).collect())

@@ -215,16 +215,8 @@ impl Ledger {
         }
     }
 
-    /// Returns the number of bookies in all fragments.
-    pub(super) fn bookie_count(&self) -> usize {
-        match self.details() {
-            Some(details) => details.replicas.len(),
-            None => self.ensemble(),
-        }
-    }
-
     /// Returns the bookies of the fragment that is being written.
-    pub(super) fn current_bookies(&self) -> impl Iterator<Item = BookieId> {
+    pub fn current_bookies(&self) -> impl Iterator<Item = BookieId> {
         let replicas = self.details().into_iter().flat_map(|details| &details.replicas);
         replicas.filter(|replica| replica.is_current).map(|replica| replica.bookie)
     }

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use inkfast::LedgerId;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_protocol::log::{LogMetadata, Positions};
 use serde::Serialize;
@@ -55,7 +54,7 @@ pub struct LogStats {
     pub open: bool,
     /// Whether the log is sealed.
     pub sealed: bool,
-    /// The segments whose bookies are all down.
+    /// The segments with a record that has no complete replica on a running bookie.
     pub unavailable_segments: usize,
     /// The segments with a replica that is unavailable or incomplete.
     pub under_replicated_segments: usize,
@@ -112,12 +111,6 @@ pub(super) fn summarize(
     rates: &Rates<'_>,
     health: &Health,
 ) -> Vec<LogStats> {
-    let down_bookies: Vec<_> = health.bookies.iter().filter(|it| it.is_down()).collect();
-    let is_unavailable = |id: &LedgerId| {
-        let down_count = down_bookies.iter().filter(|bookie| bookie.has_replica_of(*id)).count();
-        ledgers.get(*id).is_some_and(|ledger| down_count >= ledger.bookie_count())
-    };
-
     let stats = |(name, log): (&str, &LogMetadata)| {
         let segment_ids = || log.segments.iter().map(|segment| segment.ledger);
         // The total is unknown if the size of one segment is.
@@ -162,7 +155,9 @@ pub(super) fn summarize(
             writer: last.map(|last| last.owner().to_owned()),
             open: last.is_some_and(Ledger::is_open),
             sealed: log.sealed,
-            unavailable_segments: under_replicated().filter(is_unavailable).count(),
+            unavailable_segments: segment_ids()
+                .filter(|id| health.unavailable.unreadable.contains(id))
+                .count(),
             under_replicated_segments: under_replicated().count(),
             misplaced_segments: segment_ids()
                 .filter(|id| health.misplaced.contains_key(id))

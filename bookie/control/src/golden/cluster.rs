@@ -33,12 +33,15 @@ use crate::bookies::{Bookie, Bookies};
 use crate::health::Members;
 use crate::health::members::tests::members;
 use crate::logs::Logs;
+use crate::open_ledgers::OpenLedgers;
 use crate::test_support::bookie;
+use crate::unreadable::Unreadable;
+use crate::writers::{Report, judge_for_operator};
 
 pub(super) struct Cluster {
     pub(super) members: Members,
     pub(super) ledgers: Vec<LedgerMetadata>,
-    pub(super) abandoned: BTreeSet<LedgerId>,
+    abandoned: BTreeSet<LedgerId>,
     /// The name, the registration and the states of each bookie. Its index is its id.
     bookies: Vec<(String, Registration, BTreeSet<String>)>,
     options: BTreeMap<String, Rule>,
@@ -97,7 +100,9 @@ impl Cluster {
             addresses: vec![format!("{}:1", replaced.as_deref().unwrap_or(name))],
             rack: option(command, "rack"),
             group: option(command, "group"),
-            room_bytes: option::<String>(command, "release").is_none().then_some(1 << 40),
+            room_bytes: (option::<String>(command, "release").as_deref() != Some("0.1.3"))
+                .then_some(1 << 40),
+            ranks_by_replicas: option::<String>(command, "release").is_none(),
             certificate_renew_at_ms: option(command, "renew"),
             certificate_ends_at_ms: option(command, "expires"),
             ..Registration::default()
@@ -183,6 +188,30 @@ impl Cluster {
             bookie
         };
         Bookies::new(self.bookies.iter().map(build).collect(), RepairSettings::default())
+    }
+
+    pub(super) fn open(&self) -> OpenLedgers {
+        let roster = self.bookies().roster();
+        let mut open = OpenLedgers::default();
+        for ledger in &self.ledgers {
+            let report = if self.abandoned.contains(&ledger.ledger) {
+                Report::NotConnected { has_entry: true }
+            } else {
+                Report::Connected
+            };
+            open.add(ledger, judge_for_operator(ledger, &roster, |_| Some(report)));
+        }
+        open
+    }
+
+    pub(super) fn unreadable(&self) -> Unreadable {
+        let bookies = self.bookies();
+        let mut unreadable = Unreadable::default();
+        for ledger in &self.ledgers {
+            unreadable.observe(&bookies, &bookies.roster(), ledger);
+        }
+        unreadable.finish(&bookies);
+        unreadable
     }
 
     pub(super) fn log(&self, name: &str) -> LogMetadata {

@@ -5,16 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::roster::Roster;
-use inkfast_protocol::{BookieId, Group};
+use inkfast_protocol::Group;
 use inkfast_text::shell::CommandLine;
 
 use super::code::Code;
 use super::finding::Finding;
 use crate::bookies::Bookies;
-use crate::ends::OpenLedger;
 use crate::failover::{Failover, Obstacle, Takeover, reinstate, restart};
 use crate::logs::Logs;
-use crate::text::{Sample, subject};
+use crate::text::{ADD_SPARE, Sample, subject};
 
 /// How many findings describe options that the cluster cannot meet. Clients choose these, so there may be many.
 const FINDINGS_MAX: usize = 10;
@@ -82,7 +81,7 @@ impl Blocked {
         let mut blocked = Self::default();
 
         for (name, mut takeover) in logs.takeovers() {
-            if takeover.open.is_some_and(|open| is_outdated(open, bookies)) {
+            if takeover.open.is_some_and(|open| open.is_outdated(bookies)) {
                 takeover.open = None;
             }
             let Some(obstacle) = failover.obstacle(takeover) else { continue };
@@ -162,19 +161,12 @@ impl Blocked {
         }
 
         let text = format!(
-            "{}, so {effects}: start another bookie with the same rack and group, or run {}",
+            "{}, so {effects}: {ADD_SPARE}, or run {}",
             causes.join(" and "),
             remedies.join(" or ")
         );
         Some(Finding::unhealthy(Code::NeededBookieWithdrawn, text).about(&affected.logs))
     }
-}
-
-/// Returns whether an open segment has left a bookie since it was scanned: the bookie was removed, or is stopped and has
-/// no ledgers. A recheck after a drain meets such segments. Only the next scan can tell where they are now.
-fn is_outdated(open: &OpenLedger, bookies: &Bookies) -> bool {
-    let has_left = |id: &BookieId| bookies.get(*id).is_none_or(|bookie| !bookie.is_in_use());
-    open.fragment.ensemble.iter().any(has_left)
 }
 
 impl Affected {

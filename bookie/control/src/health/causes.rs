@@ -1,4 +1,5 @@
-//! Judges the daemons and the takeovers. Each cause gets one finding, which lists its symptoms.
+//! Judges the daemons and the takeovers. Each cause gets one finding, which lists its symptoms. Ledgers that have
+//! become unavailable get findings of their own, so that a script can tell an outage from a loss of redundancy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,26 +12,45 @@ use super::code::Code;
 use super::finding::Finding;
 use super::members::Members;
 use super::outage::Outage;
+use super::unavailable::{self, Unavailable};
 use crate::absence::Absence;
 use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
+use crate::open_ledgers::OpenLedgers;
 use crate::text::{counted, subject};
+use crate::unreadable::Unreadable;
 
-/// Returns what is wrong with the daemons, and the logs that could not be taken over.
+/// What the last scan has found out about the logs and the ledgers.
+#[derive(Clone, Copy)]
+pub(crate) struct Scanned<'a> {
+    pub(crate) logs: &'a Logs,
+    pub(crate) open: &'a OpenLedgers,
+    pub(crate) unreadable: &'a Unreadable,
+}
+
+/// What is wrong with the daemons, and what follows from it.
+pub(crate) struct Causes {
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) blocked_logs: BTreeMap<String, Obstacle>,
+    pub(crate) unavailable: Unavailable,
+}
+
+/// Judges the daemons, and the logs and ledgers that depend on them.
 pub(crate) fn find(
     members: &Members,
     bookies: &Bookies,
-    logs: &Logs,
+    Scanned { logs, open, unreadable }: Scanned<'_>,
     now_ms: u64,
-) -> (Vec<Finding>, BTreeMap<String, Obstacle>) {
+) -> Causes {
     let roster = bookies.roster();
     let blocked = Blocked::find(bookies, &roster, logs);
     let outage = Outage::find(members, bookies, &blocked.by_outage);
+    let unavailable = unavailable::find(bookies, &roster, open, unreadable);
 
     // The members that are down together with a rack are named in the finding about the outage.
     let mut findings = members.findings_except(&outage.members);
-    findings.extend(outage.findings(roster.repair.delay()));
+    findings.extend(outage.findings(unavailable.has_sources.then(|| roster.repair.delay())));
 
     for bookie in bookies.iter() {
         findings.extend(of_faults(bookie));
@@ -50,6 +70,7 @@ pub(crate) fn find(
 
     findings.extend(of_slow_metastore(bookies));
     findings.extend(blocked.findings(bookies));
+    findings.extend(unavailable.findings);
     if bookies.iter().len() == 0 {
         let text = "the cluster has no bookies: run `inkfast start bookie`; if it had some, check that this is \
                     the right metastore, and see \"Disaster recovery\" in the manual";
@@ -57,7 +78,7 @@ pub(crate) fn find(
     }
     findings.extend(of_missing_racks(bookies));
     findings.extend(of_rack_labels(members, bookies));
-    (findings, blocked.logs)
+    Causes { findings, blocked_logs: blocked.logs, unavailable: unavailable.ledgers }
 }
 
 /// Returns why a bookie that responds is unhealthy, apart from its incomplete replicas.

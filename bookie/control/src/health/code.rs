@@ -37,6 +37,14 @@ pub enum Code {
     EntriesLost,
     /// Too few replicas of an open ledger are left to decide its end.
     LedgerUnrecoverable,
+    /// Some entries have no complete replica on a running bookie.
+    LedgerUnreadable,
+    /// Too few bookies of open ledgers are running to recover them.
+    LedgerRecoveryBlocked,
+    /// Open ledgers have no ack quorum, even with spare bookies.
+    LedgerUnwritable,
+    /// No new ensemble satisfies the rule of some open ledgers.
+    LedgerCreationBlocked,
     /// Ledgers violate their placement rule.
     PlacementViolated,
     /// Ledgers could be placed better.
@@ -110,6 +118,10 @@ impl Code {
             Self::ReplicasUnverified => "replicas_unverified",
             Self::EntriesLost => "entries_lost",
             Self::LedgerUnrecoverable => "ledger_unrecoverable",
+            Self::LedgerUnreadable => "ledger_unreadable",
+            Self::LedgerRecoveryBlocked => "ledger_recovery_blocked",
+            Self::LedgerUnwritable => "ledger_unwritable",
+            Self::LedgerCreationBlocked => "ledger_creation_blocked",
             Self::PlacementViolated => "placement_violated",
             Self::PlacementImprovable => "placement_improvable",
             Self::NotEnoughBookies => "not_enough_bookies",

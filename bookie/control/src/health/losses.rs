@@ -37,6 +37,11 @@ struct Loss {
 }
 
 impl Losses {
+    /// Returns the ledgers that have lost entries for certain.
+    pub(crate) fn proven(&self) -> impl Iterator<Item = LedgerId> {
+        self.proven.keys().copied()
+    }
+
     pub(crate) fn contains(&self, ledger: LedgerId) -> bool {
         self.proven.contains_key(&ledger) || self.undecided.contains_key(&ledger)
     }

@@ -26,8 +26,6 @@ pub(super) struct Outage<'a> {
     /// The unreachable members on the machines of these racks.
     pub(super) members: Vec<&'a Member>,
     blocked: &'a Affected,
-    /// Whether the bookies have ledgers, and each of these has another bookie to copy from.
-    has_sources: bool,
 }
 
 impl<'a> Outage<'a> {
@@ -75,21 +73,22 @@ impl<'a> Outage<'a> {
                 && !up().any(shares_host)
         };
         let members = members.all.iter().filter(is_in_outage).collect();
-        let has_sources = has_sources(&bookies, all_bookies);
-        Self { bookies, idle, unresponsive, racks, members, blocked, has_sources }
+        Self { bookies, idle, unresponsive, racks, members, blocked }
     }
 
-    pub(super) fn findings(&self, repair_delay: Duration) -> impl Iterator<Item = Finding> {
+    /// `repair_delay` is the time after which re-replication starts, or `None` if that may not restore all ledgers.
+    pub(super) fn findings(&self, repair_delay: Option<Duration>) -> impl Iterator<Item = Finding> {
         [self.of_bookies(repair_delay), self.of_unresponsive(), self.of_idle_bookies()]
             .into_iter()
             .flatten()
     }
 
     /// Describes the outage with its symptoms and remedies, unless only idle bookies are down.
-    fn of_bookies(&self, repair_delay: Duration) -> Option<Finding> {
+    fn of_bookies(&self, repair_delay: Option<Duration>) -> Option<Finding> {
         let cause = self.describe(&self.bookies, &self.members)?;
         let mut advice = "restart each bookie that is down".to_owned();
-        if self.has_sources {
+        let has_ledgers = self.bookies.iter().any(|bookie| !bookie.ledgers.is_empty());
+        if has_ledgers && let Some(repair_delay) = repair_delay {
             advice += &format!(
                 ", or wait for re-replication, which starts after {} s if there is a spare bookie",
                 repair_delay.as_secs()
@@ -183,18 +182,6 @@ impl<'a> Outage<'a> {
     fn is_in_a_rack_that_is_down(&self, bookie: &Bookie) -> bool {
         rack(bookie).is_some_and(|rack| self.racks.contains(rack))
     }
-}
-
-/// Returns whether the bookies that are `down` have ledgers, and each is known to be on a bookie that is not gone.
-fn has_sources(down: &[&Bookie], all_bookies: &Bookies) -> bool {
-    let mut without_source = BTreeSet::from_iter(down.iter().flat_map(|it| it.ledgers.iter()));
-    if without_source.is_empty() {
-        return false;
-    }
-    for ledger in all_bookies.iter().filter(|it| !it.is_gone()).flat_map(|it| it.ledgers.iter()) {
-        without_source.remove(ledger);
-    }
-    without_source.is_empty()
 }
 
 fn rack(bookie: &Bookie) -> Option<&str> {

@@ -13,21 +13,21 @@
 //! Warnings and the state of the named daemons do not matter, so a dead bookie may stop if the others are healthy.
 //!
 //! The *objections* to a stop are the reasons against it, and the warnings about it. An *obstacle* is the reason why a
-//! takeover of a log would fail. A *holder* of a ledger is a bookie that has a replica of it. A *place* is an index in
-//! an ensemble.
+//! takeover of a log would fail. A *holder* of a ledger is a bookie that has a replica of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::{Client, Error};
 use inkfast_catalog::roster::RosterEntry;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Placement, Replication};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Replication};
 use uuid::Uuid;
 
 use super::Health;
 use super::members::Members;
+use crate::availability::{self, Availability};
 use crate::bookies::{Bookie, Bookies};
-use crate::ends::{OpenLedger, places};
+use crate::ends::OpenLedger;
 use crate::failover::{Failover, Takeover, restart};
 use crate::logs::Logs;
 use crate::text::{RECOVER_ABANDONED, Sample, counted};
@@ -65,10 +65,12 @@ enum Risk {
     Replicas,
     /// An ack quorum could consist of bookies that are gone. So records that are confirmed between the decision
     /// and the stop could be lost, and the ledger could not be fenced.
-    Recovery,
+    Fence,
     /// The writer would have no ack quorum, even with spare bookies.
     Writer,
-    /// The ledger has one of the two previous risks only because it is open, although its writer is gone.
+    /// A recovery could not write the last entries back, even with spare bookies.
+    WriteBack,
+    /// The ledger has one of the three previous risks only because it is open, although its writer is gone.
     Abandoned,
 }
 
@@ -187,7 +189,9 @@ impl Remaining<'_> {
     fn note_risk(&self, ledger: &LedgerMetadata, risks: &mut BTreeMap<Risk, AtRisk>) {
         let risk = match self.risk(ledger) {
             None => return,
-            Some(Risk::Recovery | Risk::Writer) if self.abandoned.contains(&ledger.ledger) => {
+            Some(Risk::Fence | Risk::Writer | Risk::WriteBack)
+                if self.abandoned.contains(&ledger.ledger) =>
+            {
                 Risk::Abandoned
             }
             Some(risk) => risk,
@@ -205,36 +209,33 @@ impl Remaining<'_> {
 
     /// Returns the worst that the stop would do to a ledger, or `None` if the ledger stays safe.
     fn risk(&self, ledger: &LedgerMetadata) -> Option<Risk> {
-        // We skip a ledger that none of the stopped bookies had at the evaluation. If it is newer than the evaluation,
-        // it has no entry that was confirmed before that.
-        if self.stopped.iter().all(|id| self.holder(*id, ledger.ledger).is_none()) {
-            return None;
+        // We skip the replicas of a ledger that none of the stopped bookies had at the evaluation. If it is newer than
+        // the evaluation, it has no entry that was confirmed before that.
+        if self.stopped.iter().any(|id| self.holder(*id, ledger.ledger).is_some()) {
+            let is_incomplete = |id| !self.has_complete_replica(id, ledger.ledger);
+            let fragments = availability::of_fragments(self.after.roster(), ledger, is_incomplete);
+            for (fragment, Availability { replicas, end }) in fragments {
+                if fragment.ensemble.iter().all(|id| !self.stopped.contains(id)) {
+                    continue;
+                }
+                if replicas < replicas_needed(ledger.replication) {
+                    return Some(Risk::Replicas);
+                }
+                if end.is_some_and(|end| !end.can_fence) {
+                    return Some(Risk::Fence);
+                }
+            }
         }
 
-        let replication = ledger.replication;
-        let is_affected =
-            |fragment: &&Fragment| fragment.ensemble.iter().any(|id| self.stopped.contains(id));
-        let complete_places =
-            |fragment| places(fragment, |id| self.has_complete_replica(id, ledger.ledger));
-        let mut affected = ledger.fragments.iter().filter(is_affected);
-        if affected.any(|fragment| {
-            replication.replicas_on(complete_places(fragment)) < replicas_needed(replication)
-        }) {
-            return Some(Risk::Replicas);
-        }
-
-        // The other risks concern only the fragment that is being written.
+        // A stopped bookie may also be the spare that an open ledger needs.
         let open = OpenLedger::of(ledger)?;
-        if !is_affected(&ledger.last_fragment()) {
-            return None;
-        }
-
-        // A recovery must be able to fence the writer with the bookies that remain.
-        if !replication.is_fenced_by(complete_places(ledger.last_fragment())) {
-            return Some(Risk::Recovery);
-        }
-        if self.before.can_write(&open) && !self.after.can_write(&open) {
+        let before = availability::of_end(self.before.roster(), &open);
+        let after = availability::of_end(self.after.roster(), &open);
+        if before.can_write == Some(true) && after.can_write == Some(false) {
             return Some(Risk::Writer);
+        }
+        if before.can_recover && !after.can_recover {
+            return Some(Risk::WriteBack);
         }
         None
     }
@@ -301,7 +302,8 @@ impl Remaining<'_> {
 fn describe(risk: Risk, AtRisk { ledgers, waited_for }: &AtRisk) -> Option<String> {
     let effect = match risk {
         Risk::Replicas => "would keep too few complete replicas",
-        Risk::Recovery => "could lose new records, and could not be recovered",
+        Risk::WriteBack => "could not be recovered",
+        Risk::Fence => "could lose new records, and could not be recovered",
         Risk::Writer => "would have no ack quorum for new records",
         Risk::Abandoned => "without a writer must be recovered first",
     };
@@ -310,7 +312,7 @@ fn describe(risk: Risk, AtRisk { ledgers, waited_for }: &AtRisk) -> Option<Strin
         RECOVER_ABANDONED.to_owned()
     } else if !waited_for.is_empty() {
         format!("wait until {waited_for} can serve all entries, see `inkfast status`")
-    } else if risk == Risk::Writer {
+    } else if matches!(risk, Risk::Writer | Risk::WriteBack) {
         "stop fewer bookies at once, or add a bookie".to_owned()
     } else {
         "stop fewer bookies at once, or run `inkfast bookie drain ADDR` first".to_owned()

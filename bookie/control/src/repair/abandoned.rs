@@ -1,6 +1,4 @@
 //! Recovers the open ledgers that block a repair, once they have had no writer for a while.
-//!
-//! A *place* is an index in an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -12,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{INTERVAL, LEDGERS_MAX, Repairs};
-use crate::ends::places;
+use crate::availability;
 use crate::writers::{self, GRACE};
 
 impl Repairs {
@@ -71,14 +69,14 @@ impl Repairs {
         let client = &self.planner.client;
         let metadata = client.catalog().ledger(ledger).await?.value;
         let roster = self.planner.roster.current().await?;
-        let is_running = |bookie| roster.is_running(bookie);
 
-        // A recovery must fence enough bookies of the last fragment to leave the writer no ack quorum.
-        let running_places = places(metadata.last_fragment(), is_running);
-        if !metadata.replication.is_fenced_by(running_places) {
+        // A recovery that finds nothing to write back needs no more than the fence.
+        let end = availability::of_ledger(&roster, &metadata, |_| false).end;
+        if end.is_some_and(|end| !end.can_fence) {
             return Ok(false);
         }
 
+        let is_running = |bookie| roster.is_running(bookie);
         Ok(writers::find(client, &metadata, is_running).await.is_gone())
     }
 }

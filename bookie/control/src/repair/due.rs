@@ -7,20 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::Error;
 use inkfast_catalog::moves::{Intent, Move};
-use inkfast_catalog::roster::Roster;
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::Instant;
 
 use super::owner::owner;
+use crate::availability::{self, Availability};
 use crate::planner::plans::{self, Targets};
+
+// Intents store these values, and the bookies of all releases compare them. Up to 0.1.7, the urgency of a ledger is 2
+// plus the number of its bookies that are down or marked, whatever its write quorum.
 
 /// The urgency of a repair that has failed before. Moves that are no repairs have 0.
 pub(crate) const URGENCY_MIN: u32 = 1;
 /// The urgency of a closed ledger that leaves a drained bookie, and lacks no replica.
-const URGENCY_CLOSED: u32 = 2;
-/// The same for an open ledger. The drained bookie may have refused entries without being marked yet, so the ledger
-/// counts as lacking one replica. This must not be higher, because 0.1.5 gives 3 to a ledger that lacks two.
-const URGENCY_OPEN: u32 = 3;
+const URGENCY_COMPLETE: u32 = 2;
+/// The urgency of a ledger that lacks a replica, but has at least two of each entry. An open ledger on a drained bookie
+/// counts as such, because the bookie may have refused entries without being marked yet.
+const URGENCY_LACKING: u32 = 3;
+/// The urgency of a ledger that lacks a replica, and has an entry with only one. It is above any that 0.1.7 gives.
+const URGENCY_ONE_LEFT: u32 = 100;
+/// The urgency of a ledger that has an entry without a complete replica.
+const URGENCY_NONE_LEFT: u32 = 101;
 
 /// Since when each bookie has been down, as far as this process has seen it.
 #[derive(Default)]
@@ -30,14 +38,29 @@ pub(crate) struct Outages(BTreeMap<BookieId, Instant>);
 #[derive(Default)]
 pub(crate) struct FailedTargets(BTreeMap<LedgerId, BTreeSet<BookieId>>);
 
+/// The last urgency of each due ledger, with what the ledger [lacked](Due::lacking) then. Ranking reads a ledger's
+/// metadata, so it is repeated only if that has changed.
+#[derive(Default)]
+pub(crate) struct Ranks(BTreeMap<LedgerId, (u32, BTreeSet<BookieId>)>);
+
 /// The bookies, grouped by their role in repairs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Roles {
     /// The bookies that share the work.
     pub(crate) running: BTreeSet<BookieId>,
+    /// Those of them that rank ledgers by the replicas that are left.
+    pub(crate) ranking: BTreeSet<BookieId>,
     /// The bookies that have been down for longer than the repair delay, or are down and await a drain.
     pub(crate) lost: BTreeSet<BookieId>,
     pub(crate) drained: BTreeSet<BookieId>,
+}
+
+/// The replicas on the leaving bookies.
+#[derive(Default)]
+pub(crate) struct Leaving {
+    pub(crate) ledgers_by_bookie: BTreeMap<BookieId, Vec<LedgerId>>,
+    /// The replicas that are marked as incomplete.
+    pub(crate) marked: BTreeMap<LedgerId, BTreeSet<BookieId>>,
 }
 
 /// A ledger that must be repaired.
@@ -45,7 +68,9 @@ pub(crate) struct Due {
     pub(crate) ledger: LedgerId,
     /// Its bookies that are lost or drained.
     pub(crate) leaving: BTreeSet<BookieId>,
-    /// Higher with each replica that is unavailable or incomplete.
+    /// Those of them that are down or marked.
+    pub(crate) lacking: BTreeSet<BookieId>,
+    /// The result of [`urgency`], once the ledger is ranked.
     pub(crate) urgency: u32,
 }
 
@@ -60,6 +85,7 @@ impl Outages {
         let lost = self.0.iter().filter(is_lost);
         Roles {
             running: roster.select(|entry| entry.is_running).collect(),
+            ranking: roster.select(is_ranking).collect(),
             lost: lost.map(|(bookie, _)| *bookie).collect(),
             drained: roster.select(|entry| entry.is_drained).collect(),
         }
@@ -87,12 +113,34 @@ impl FailedTargets {
     }
 }
 
+impl Ranks {
+    /// Notes the urgencies of ledgers that were just ranked.
+    pub(crate) fn note(&mut self, ranked: &[Due]) {
+        for due in ranked {
+            self.0.insert(due.ledger, (due.urgency, due.lacking.clone()));
+        }
+    }
+
+    /// Gives a ledger its last urgency, and returns whether that still holds.
+    pub(crate) fn recall(&self, due: &mut Due) -> bool {
+        let Some((urgency, lacking)) = self.0.get(&due.ledger) else { return false };
+        due.urgency = *urgency;
+        *lacking == due.lacking
+    }
+
+    /// Forgets the ledgers that need no repair any more.
+    pub(crate) fn keep(&mut self, due: &[Due]) {
+        self.0 = due.iter().filter_map(|it| self.0.remove_entry(&it.ledger)).collect();
+    }
+}
+
 impl Roles {
     /// Returns the roles without the lost and drained bookies that a newer roster does not confirm.
     pub(crate) fn confirmed_by(&self, roster: &Roster) -> Self {
         let down = roster.select(|entry| !entry.is_running);
         Self {
             running: roster.select(|entry| entry.is_running).collect(),
+            ranking: roster.select(is_ranking).collect(),
             lost: down.filter(|bookie| self.lost.contains(bookie)).collect(),
             drained: roster.select(|entry| entry.is_drained).collect(),
         }
@@ -103,23 +151,33 @@ impl Roles {
         self.lost.union(&self.drained).copied()
     }
 
-    /// Returns the ledgers of leaving bookies that the bookie `own` owns. They are not [ranked](Due::rank) yet.
-    pub(crate) fn due(
-        &self,
-        own: BookieId,
-        ledgers_by_bookie: &BTreeMap<BookieId, Vec<LedgerId>>,
-    ) -> Vec<Due> {
+    /// Returns the ledgers of leaving bookies that the bookie `own` plans for. They are not ranked yet.
+    ///
+    /// The bookies that rank by replicas share all ledgers among themselves. So if a bookie of an earlier release plans
+    /// a repair with too low an urgency, one of them raises it.
+    pub(crate) fn due(&self, own: BookieId, listed: &Leaving) -> Vec<Due> {
         let mut leaving_by_ledger = BTreeMap::<_, BTreeSet<_>>::new();
         for bookie in self.leaving() {
-            let Some(ledgers) = ledgers_by_bookie.get(&bookie) else { continue };
+            let Some(ledgers) = listed.ledgers_by_bookie.get(&bookie) else { continue };
             for ledger in ledgers {
-                if owner(*ledger, &self.running) == Some(own) {
+                if self.planner_of(*ledger) == Some(own) {
                     leaving_by_ledger.entry(*ledger).or_default().insert(bookie);
                 }
             }
         }
-        let to_due = |(ledger, leaving)| Due { ledger, leaving, urgency: URGENCY_MIN };
-        leaving_by_ledger.into_iter().map(to_due).collect()
+
+        let mut due = Vec::new();
+        for (ledger, leaving) in leaving_by_ledger {
+            let mut lacking = listed.marked.get(&ledger).cloned().unwrap_or_default();
+            lacking.extend(leaving.difference(&self.running));
+            due.push(Due { ledger, leaving, lacking, urgency: URGENCY_MIN });
+        }
+        due
+    }
+
+    /// Returns the bookie of this release that plans the repair of a ledger.
+    pub(crate) fn planner_of(&self, ledger: LedgerId) -> Option<BookieId> {
+        owner(ledger, &self.ranking)
     }
 
     /// Returns an intent without its obsolete moves, if it has any.
@@ -147,47 +205,34 @@ impl Roles {
     }
 }
 
+const fn is_ranking(entry: &RosterEntry) -> bool {
+    entry.is_running && entry.registration.ranks_by_replicas
+}
+
 /// Sorts ledgers so that the most urgent come first.
 pub(crate) fn sort_by_urgency(due: &mut [Due]) {
     due.sort_by_key(|due| Reverse(due.urgency));
 }
 
-/// Returns the urgency of a ledger by those of `bookies` that are down or marked, or `None` if there are none.
-fn urgency_of_lack(
-    roles: &Roles,
-    bookies: &BTreeSet<BookieId>,
-    marked: &BTreeSet<BookieId>,
-) -> Option<u32> {
-    let mut lacking_count = 0;
-    for bookie in bookies {
-        if !roles.running.contains(bookie) || marked.contains(bookie) {
-            lacking_count += 1;
-        }
+/// Returns how urgently a ledger needs its repair or refill. `marked` has the bookies whose replicas are marked.
+///
+/// For example, the bookie A is down. A ledger of 3/2/2 on A, B and C then has entries with one replica, so it comes
+/// before a ledger of 3/3/2. A ledger that names both A and another bookie that is down is no more urgent for that,
+/// unless one write set has both.
+pub fn urgency(roster: &Roster, ledger: &LedgerMetadata, marked: &BTreeSet<BookieId>) -> u32 {
+    let Availability { replicas, end } =
+        availability::of_ledger(roster, ledger, |bookie| marked.contains(&bookie));
+    if replicas == ledger.replication.write_quorum() {
+        return if end.is_some() { URGENCY_LACKING } else { URGENCY_COMPLETE };
     }
-    (lacking_count > 0).then_some(URGENCY_CLOSED + lacking_count)
+    match replicas {
+        0 => URGENCY_NONE_LEFT,
+        1 => URGENCY_ONE_LEFT,
+        _ => URGENCY_LACKING,
+    }
 }
 
 impl Due {
-    /// Sets a lower bound of the [urgency](Self::rank) from the leaving bookies alone, without the ledger's metadata.
-    pub(crate) fn estimate(&mut self, roles: &Roles, marked: &BTreeSet<BookieId>) {
-        self.urgency = urgency_of_lack(roles, &self.leaving, marked).unwrap_or(URGENCY_CLOSED);
-    }
-
-    /// Sets the urgency. `marked` has the bookies whose replicas of the ledger are marked as incomplete.
-    ///
-    /// For example, a ledger is on A, B and C, and A is drained. Its urgency is 2, or 3 while it is open. It is also 3
-    /// if A is down or marked, and 4 if B is too.
-    pub(crate) fn rank(
-        &mut self,
-        roles: &Roles,
-        ledger: &LedgerMetadata,
-        marked: &BTreeSet<BookieId>,
-    ) {
-        let is_closed = ledger.entry_count().is_some();
-        let if_complete = if is_closed { URGENCY_CLOSED } else { URGENCY_OPEN };
-        self.urgency = urgency_of_lack(roles, &ledger.bookies(), marked).unwrap_or(if_complete);
-    }
-
     /// Returns whether a repair has become more urgent since it was planned. One that has failed before stays last.
     pub(crate) const fn outranks(&self, intent: &Intent) -> bool {
         intent.urgency > URGENCY_MIN && self.urgency > intent.urgency

@@ -2,27 +2,20 @@
 //!
 //! A ledger is *due* if it must be repaired. A replica is *marked* if the catalog records it as incomplete.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::future::{join_all, try_join_all};
 use inkfast::placement::Rule;
+use inkfast_catalog::roster::Roster;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerMetadata};
 
-use super::due::{Due, Roles, sort_by_urgency};
+use super::due::{Due, Leaving, Roles, sort_by_urgency, urgency};
 use crate::logs::Logs;
 
 /// How many ledgers or logs are read at once. Their reads share requests.
 const READS_MAX: usize = 256;
-
-/// The replicas on the leaving bookies.
-#[derive(Default)]
-pub(super) struct Leaving {
-    pub(super) ledgers_by_bookie: BTreeMap<BookieId, Vec<LedgerId>>,
-    /// The replicas that are marked as incomplete.
-    pub(super) marked: BTreeMap<LedgerId, BTreeSet<BookieId>>,
-}
 
 /// Lists the replicas on the leaving bookies. The scan of their keys also returns which replicas are incomplete, so
 /// ranking needs no further read for that.
@@ -48,12 +41,13 @@ pub(super) async fn list(catalog: &Catalog, roles: &Roles) -> Result<Leaving, Ca
 /// as they have stored options.
 pub(super) async fn rank(
     catalog: &Catalog,
+    roster: &Roster,
     roles: &Roles,
     due: &mut [Due],
 ) -> Result<Logs, CatalogError> {
     let mut drained_logs = BTreeSet::new();
     for batch in due.chunks_mut(READS_MAX) {
-        let outcomes = join_all(batch.iter_mut().map(|due| rank_one(catalog, roles, due))).await;
+        let outcomes = join_all(batch.iter_mut().map(|due| rank_one(catalog, roster, due))).await;
         for (due, outcome) in batch.iter().zip(outcomes) {
             if let Some(ledger) = skip_unreadable(outcome)?
                 && let Some(log) = ledger.log
@@ -80,7 +74,7 @@ pub(super) async fn rank(
 /// Ranks a ledger by its metadata and the records of its available replicas. Returns the metadata, if it exists.
 async fn rank_one(
     catalog: &Catalog,
-    roles: &Roles,
+    roster: &Roster,
     due: &mut Due,
 ) -> Result<Option<LedgerMetadata>, CatalogError> {
     // A ledger that only has a failed move to remove keeps the lowest urgency.
@@ -88,9 +82,20 @@ async fn rank_one(
         return Ok(None);
     }
     let Some(known) = catalog.existing_ledger(due.ledger).await? else { return Ok(None) };
-    let mut running = known.value.bookies();
-    running.retain(|bookie| roles.running.contains(bookie));
-    let reads = running.iter().map(|bookie| catalog.replica_record(*bookie, due.ledger));
+    let marked = marked_replicas(catalog, roster, &known.value).await?;
+    due.urgency = urgency(roster, &known.value, &marked);
+    Ok(Some(known.value))
+}
+
+/// Returns the running bookies whose replicas of a ledger are marked.
+pub async fn marked_replicas(
+    catalog: &Catalog,
+    roster: &Roster,
+    ledger: &LedgerMetadata,
+) -> Result<BTreeSet<BookieId>, CatalogError> {
+    let mut running = ledger.bookies();
+    running.retain(|bookie| roster.is_running(*bookie));
+    let reads = running.iter().map(|bookie| catalog.replica_record(*bookie, ledger.ledger));
     let records = try_join_all(reads).await?;
 
     let mut marked = BTreeSet::new();
@@ -99,8 +104,7 @@ async fn rank_one(
             marked.insert(bookie);
         }
     }
-    due.rank(roles, &known.value, &marked);
-    Ok(Some(known.value))
+    Ok(marked)
 }
 
 /// Returns a log with the rule of its stored options, unless it has none or is being deleted.

@@ -137,8 +137,22 @@ fn describe_cluster() {
         "inkfast_cluster_misplaced_ledgers",
         "Ledgers with replicas in the wrong racks or group"
     );
-    describe_gauge!("inkfast_cluster_open_ledgers", "Open ledgers, including the segments of logs");
-    describe_gauge!("inkfast_cluster_abandoned_ledgers", "Open ledgers whose writer is gone");
+    describe_gauge!(
+        "inkfast_cluster_open_ledgers",
+        "Ledgers that are open or in recovery, including the segments of logs"
+    );
+    describe_gauge!(
+        "inkfast_cluster_abandoned_ledgers",
+        "Open ledgers whose writer is gone, and those in recovery"
+    );
+    describe_gauge!(
+        "inkfast_cluster_unreadable_ledgers",
+        "Ledgers with an entry that has no complete replica on a running bookie"
+    );
+    describe_gauge!(
+        "inkfast_cluster_unrecoverable_ledgers",
+        "Open ledgers whose recovery may fail now, even with spare bookies"
+    );
     describe_gauge!(
         "inkfast_cluster_unwritable_ledgers",
         "Open ledgers whose writer would have no ack quorum, even with spare bookies"

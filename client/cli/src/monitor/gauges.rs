@@ -106,7 +106,10 @@ fn publish_ledgers(health: &Health) {
     gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
     gauge!("inkfast_cluster_open_ledgers").set(health.open.count() as f64);
     gauge!("inkfast_cluster_abandoned_ledgers").set(health.open.abandoned().count() as f64);
-    gauge!("inkfast_cluster_unwritable_ledgers").set(health.unwritable.len() as f64);
+    gauge!("inkfast_cluster_unreadable_ledgers").set(health.unavailable.unreadable.len() as f64);
+    gauge!("inkfast_cluster_unrecoverable_ledgers")
+        .set(health.unavailable.unrecoverable.len() as f64);
+    gauge!("inkfast_cluster_unwritable_ledgers").set(health.unavailable.unwritable.len() as f64);
     gauge!("inkfast_cluster_blocked_logs").set(health.blocked_logs.len() as f64);
     gauge!("inkfast_cluster_archive_lag_seconds")
         .set(health.archive_lag.as_ref().map_or(0.0, |lag| lag.age.as_secs_f64()));

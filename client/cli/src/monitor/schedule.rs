@@ -24,9 +24,9 @@ pub(super) struct Schedule {
     keys: usize,
     /// Whether a check has failed or found the cluster unhealthy since the last scan began.
     is_urgent: bool,
-    /// Whether the last recheck has found blocked logs.
-    has_blocked_logs: bool,
-    /// Whether rechecks have begun to find blocked logs since the last scan began.
+    /// Whether the last recheck has found blocked logs or unavailable ledgers.
+    has_outage: bool,
+    /// Whether rechecks have begun to find these since the last scan began.
     needs_confirmation: bool,
 }
 
@@ -66,13 +66,13 @@ impl Schedule {
         }
     }
 
-    /// Notes whether a recheck has found blocked logs. Their alert fires after a minute, and their ledgers may have moved
-    /// since the last scan, as in a drain. So the first such recheck makes a scan due at once.
-    pub(super) const fn on_recheck(&mut self, has_blocked_logs: bool) {
-        if has_blocked_logs && !self.has_blocked_logs {
+    /// Notes whether a recheck has found blocked logs or unavailable ledgers. Their alerts fire after a minute, and the
+    /// ledgers may have moved since the last scan, as in a drain. So the first such recheck makes a scan due at once.
+    pub(super) const fn on_recheck(&mut self, has_outage: bool) {
+        if has_outage && !self.has_outage {
             self.needs_confirmation = true;
         }
-        self.has_blocked_logs = has_blocked_logs;
+        self.has_outage = has_outage;
     }
 
     /// Notes that a check has failed, or has found the cluster unhealthy.

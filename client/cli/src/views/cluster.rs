@@ -27,10 +27,14 @@ pub(crate) struct ClusterView {
     incomplete_ledgers: IncompleteLedgers,
     /// How many ledgers have replicas in the wrong racks or group.
     misplaced_ledgers: usize,
-    /// How many ledgers are open, including the segments of logs.
+    /// How many ledgers have entries without a complete replica on a running bookie.
+    unreadable_ledgers: usize,
+    /// How many ledgers are open or in recovery, including the segments of logs.
     open_ledgers: usize,
     /// How many of those have no writer.
     abandoned_ledgers: usize,
+    /// How many open ledgers could not be recovered now.
+    unrecoverable_ledgers: usize,
     /// How many open ledgers would have no ack quorum, even with spare bookies.
     unwritable_ledgers: usize,
     /// The progress of the running rebalances together; null if there is none.
@@ -132,9 +136,11 @@ impl ClusterView {
                 missing_bytes: health.incomplete.values().sum(),
             },
             misplaced_ledgers: health.misplaced.len(),
+            unreadable_ledgers: health.unavailable.unreadable.len(),
+            unrecoverable_ledgers: health.unavailable.unrecoverable.len(),
             open_ledgers: health.open.count(),
             abandoned_ledgers: health.open.abandoned().count(),
-            unwritable_ledgers: health.unwritable.len(),
+            unwritable_ledgers: health.unavailable.unwritable.len(),
             rebalance,
             blocked_logs: health.blocked_logs.len(),
             missing_since_restore: health
@@ -174,6 +180,9 @@ impl ClusterView {
         write!(f, "\nledgers   {} open", self.open_ledgers)?;
         if self.unwritable_ledgers > 0 {
             write!(f, ", {} without an ack quorum", self.unwritable_ledgers)?;
+        }
+        if self.unrecoverable_ledgers > 0 {
+            write!(f, ", {} not recoverable now", self.unrecoverable_ledgers)?;
         }
         if self.abandoned_ledgers > 0 {
             write!(f, ", {} without a writer: {RECOVER_ABANDONED}", self.abandoned_ledgers)?;
@@ -222,6 +231,13 @@ impl fmt::Display for ClusterView {
         }
         if let Some(down) = &self.down {
             write!(f, "\n\n{down}")?;
+        }
+        if self.unreadable_ledgers > 0 {
+            write!(
+                f,
+                "\n\n{} cannot be read completely",
+                counted(self.unreadable_ledgers, "ledger")
+            )?;
         }
         if self.blocked_logs > 0 {
             write!(f, "\n\n{} cannot be taken over", counted(self.blocked_logs, "log"))?;

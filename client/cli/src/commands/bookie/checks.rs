@@ -143,12 +143,15 @@ pub(super) async fn check_drain(
                 down.insert(bookie);
             }
             blocks_takeovers |= withdrawal.blocked.is_some();
-            has_no_target |= withdrawal.has_no_target;
+            has_no_target |= withdrawal.without_target.is_some();
             if let Some(blocked) = withdrawal.blocked {
                 warnings.push(blocked);
             }
             if let Some(misplaced) = withdrawal.misplaced {
                 warnings.push(misplaced);
+            }
+            if let Some(without_target) = withdrawal.without_target {
+                warnings.push(without_target);
             }
         }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use inkfast::{BookieId, Client, Error, Impact};
+use inkfast::{BookieId, Client, Error};
 use inkfast_control::audit::audited_bookies;
+use inkfast_control::availability;
 use inkfast_protocol::log::VersionedLedger;
 use serde::Serialize;
 
@@ -38,8 +39,10 @@ impl ImpactView {
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
         let catalog = client.catalog();
         let audited = audited_bookies(client).await?;
+        let before = audited.roster();
+        let after = before.with(|id, entry| entry.is_running &= !bookies.contains(&id));
         // For each under-replicated ledger, this has the bookies that are down or missing entries already.
-        let mut unavailable_by_ledger = audited.unproven();
+        let mut unproven_by_ledger = audited.unproven();
         let named_bookies = bookies.iter().filter_map(|bookie| audited.get(*bookie));
         // The ledgers of the named bookies that the scan has not reached yet.
         let mut unseen: BTreeSet<_> =
@@ -48,18 +51,26 @@ impl ImpactView {
         let mut view = Self::default();
         let mut count_ledger = |stored: VersionedLedger| {
             let metadata = stored.value;
+            let unproven = unproven_by_ledger.remove(&metadata.ledger).unwrap_or_default();
+            let judge =
+                |roster| availability::of_ledger(roster, &metadata, |id| unproven.contains(&id));
+            let is_recoverable = |roster| judge(roster).end.is_none_or(|end| end.can_recover);
+
+            // A named bookie may also be the spare that the recovery of another ledger needs.
             let is_on_named_bookie = unseen.remove(&metadata.ledger);
-            if !is_on_named_bookie {
+            let loses_its_spare = || is_recoverable(&before) && !is_recoverable(&after);
+            let is_affected = is_on_named_bookie
+                || (metadata.bookies().is_disjoint(bookies) && loses_its_spare());
+            if !is_affected {
                 return;
             }
-            let mut unavailable_bookies =
-                unavailable_by_ledger.remove(&metadata.ledger).unwrap_or_default();
-            unavailable_bookies.extend(bookies);
-            let affected = match metadata.impact_without(&unavailable_bookies) {
-                None => return,
-                Some(Impact::Unreadable) => &mut view.unreadable,
-                Some(Impact::Unrecoverable) => &mut view.unrecoverable,
-                Some(Impact::FewerCopies) => &mut view.under_replicated,
+
+            let affected = if judge(&after).replicas == 0 {
+                &mut view.unreadable
+            } else if !is_recoverable(&after) {
+                &mut view.unrecoverable
+            } else {
+                &mut view.under_replicated
             };
             affected.count += 1;
             if affected.ledgers.len() < LISTED_MAX {

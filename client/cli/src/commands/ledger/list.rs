@@ -21,7 +21,7 @@ use crate::views::ledger::{LedgerView, ROW_HEAD, WriterView};
 pub(crate) enum StateFilter {
     /// Open ledgers
     Open,
-    /// Open ledgers whose writer is gone
+    /// Open ledgers whose writer is gone, and those in recovery
     Abandoned,
     /// Ledgers whose recovery has started but not finished
     Recovering,
@@ -65,9 +65,8 @@ impl ListArgs {
         let is_wanted = |metadata: &LedgerMetadata| {
             let has_state = match self.state {
                 None => true,
-                Some(StateFilter::Open | StateFilter::Abandoned) => {
-                    metadata.state == LedgerState::Open
-                }
+                Some(StateFilter::Open) => metadata.state == LedgerState::Open,
+                Some(StateFilter::Abandoned) => metadata.entry_count().is_none(),
                 Some(StateFilter::Recovering) => metadata.state == LedgerState::InRecovery,
                 Some(StateFilter::Closed) => metadata.entry_count().is_some(),
                 Some(StateFilter::UnderReplicated) => {

@@ -180,11 +180,11 @@ impl RecoverMany {
         let mut found = Found::default();
         while let Some(page) = scan.next_page().await? {
             for (metadata, writer) in page {
-                match writer {
-                    Some(writer) if !selects(metadata.ledger, writer) => {
-                        found.left_open.add(writer)
-                    }
-                    _ => drop(found.selected.insert(metadata.ledger, metadata)),
+                let Some(writer) = writer else { continue };
+                if metadata.state == LedgerState::InRecovery || selects(metadata.ledger, writer) {
+                    found.selected.insert(metadata.ledger, metadata);
+                } else {
+                    found.left_open.add(writer);
                 }
             }
         }

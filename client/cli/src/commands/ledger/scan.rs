@@ -43,7 +43,7 @@ impl<'a> Scan<'a> {
         Self { client, pages, writers: WriterQuery::new(client, LOOKUP_TIMEOUT) }
     }
 
-    /// Returns the next ledgers in the order of their ids, each with its writer if it is open.
+    /// Returns the next ledgers in the order of their ids, each with its writer unless it is closed.
     pub(super) async fn next_page(
         &mut self,
     ) -> Result<Option<Vec<(LedgerMetadata, Option<Writer>)>>, Error> {

@@ -60,7 +60,7 @@ pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
         "abandoned" => {
             |ledger, health| health.open.writer(ledger.id()).is_some_and(Writer::is_gone)
         }
-        "unwritable" => |ledger, health| health.unwritable.contains(&ledger.id()),
+        "unwritable" => |ledger, health| health.unavailable.unwritable.contains(&ledger.id()),
         "under-replicated" => |ledger, health| health.under_replicated.contains(&ledger.id()),
         "misplaced" => |ledger, health| health.misplaced.contains_key(&ledger.id()),
         other => {
@@ -105,7 +105,7 @@ pub(super) async fn ledger(client: &Client, monitor: &Monitor, parameters: &Para
     json(&LedgerDetails {
         ledger: view,
         missing_on: missing_on(id, health.as_deref()),
-        unwritable: health.is_some_and(|health| health.unwritable.contains(&id)),
+        unwritable: health.is_some_and(|health| health.unavailable.unwritable.contains(&id)),
     })
 }
 
@@ -141,7 +141,7 @@ impl<'a> LedgerRow<'a> {
             bytes: ledger.size().map(|size| size.bytes),
             under_replicated: health.under_replicated.contains(&id),
             misplaced: health.misplaced.contains_key(&id),
-            unwritable: health.unwritable.contains(&id),
+            unwritable: health.unavailable.unwritable.contains(&id),
         }
     }
 }

@@ -118,7 +118,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         totals: scan.map(|scan| &scan.totals),
         restoring_logs: scan.map_or(0, |scan| scan.restoring_logs),
         abandoned_ledgers: health.map_or(0, |health| health.open.abandoned().count()),
-        unwritable_ledgers: health.map_or(0, |health| health.unwritable.len()),
+        unwritable_ledgers: health.map_or(0, |health| health.unavailable.unwritable.len()),
         backups: health.map(|health| Backups::new(health)),
         tasks: state.tasks.views(),
         events: &state.events,

@@ -1,0 +1,64 @@
+//! The ledgers that an outage has made unreadable. Only a scan can find them, because a recheck keeps no ensembles of
+//! closed ledgers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::roster::Roster;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+
+use crate::availability;
+use crate::bookies::Bookies;
+
+/// The ledgers of a scan with an entry that has no complete replica on a running bookie.
+#[derive(Debug, Default)]
+pub(crate) struct Unreadable {
+    /// Each ledger with its log.
+    ledgers: BTreeMap<LedgerId, Option<String>>,
+    /// The bookies that were down at the end of the scan.
+    down: BTreeSet<BookieId>,
+}
+
+impl Unreadable {
+    /// Adds a ledger if it is unreadable with `roster`, the corrected roster of `bookies`.
+    pub(crate) fn observe(&mut self, bookies: &Bookies, roster: &Roster, ledger: &LedgerMetadata) {
+        let is_incomplete = |id| {
+            bookies.get(id).is_some_and(|bookie| bookie.incomplete.contains_key(&ledger.ledger))
+        };
+        for (fragment, availability) in availability::of_fragments(roster, ledger, is_incomplete) {
+            // Incomplete replicas may complete each other, so they alone prove nothing. The search for losses judges
+            // them by their entries.
+            let has_outage = fragment.ensemble.iter().any(|id| !roster.is_running(*id));
+            if has_outage && availability.replicas == 0 {
+                self.ledgers.insert(ledger.ledger, ledger.log.clone());
+            }
+        }
+    }
+
+    pub(crate) fn extend(&mut self, other: Self) {
+        self.ledgers.extend(other.ledgers);
+    }
+
+    /// Notes which bookies are down, after all ledgers were observed.
+    pub(crate) fn finish(&mut self, bookies: &Bookies) {
+        self.down = bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
+    }
+
+    /// Returns the ledgers with their logs, except those of a bookie that has returned or left since the scan.
+    pub(crate) fn remaining<'a>(
+        &'a self,
+        bookies: &'a Bookies,
+    ) -> impl Iterator<Item = (LedgerId, Option<&'a str>)> {
+        let (still_down, returned): (Vec<_>, Vec<_>) =
+            self.down.iter().filter_map(|id| bookies.get(*id)).partition(|it| it.is_down());
+        let remaining = self.ledgers.iter().filter(move |(ledger, _)| {
+            still_down.iter().any(|bookie| bookie.has_replica_of(**ledger))
+                && !returned.iter().any(|bookie| bookie.has_replica_of(**ledger))
+        });
+        remaining.map(|(ledger, log)| (*ledger, log.as_deref()))
+    }
+
+    /// Returns whether the scan has judged the ledgers without every bookie in use that is down now.
+    pub(crate) fn covers_outage(&self, bookies: &Bookies) -> bool {
+        bookies.in_use().all(|bookie| !bookie.is_down() || self.down.contains(&bookie.id))
+    }
+}
