@@ -114,8 +114,14 @@ const RACK_EVENTS: [&str; 5] = [
 ];
 
 /// The same for the runs about failover.
-const FAILOVER_EVENTS: [&str; 2] =
-    ["blocked takeovers reported", "takeovers after a healthy status"];
+const FAILOVER_EVENTS: [&str; 6] = [
+    "blocked takeovers reported",
+    "takeovers after a healthy status",
+    "unreadable ledgers reported",
+    "unrecoverable ledgers reported",
+    "unwritable ledgers reported",
+    "writers checked after a permitted withdrawal",
+];
 
 /// The same for the runs about moves.
 const MOVE_EVENTS: [&str; 7] = [

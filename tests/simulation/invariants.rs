@@ -7,6 +7,7 @@ use inkfast::LedgerId;
 use crate::oracle::{Event, LedgerHistory};
 
 pub(crate) mod advised_losses_are_real;
+pub(crate) mod available_means_usable;
 mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 pub(crate) mod consumers_catch_up;
@@ -21,6 +22,7 @@ pub(crate) mod no_false_alarms;
 mod one_end;
 pub(crate) mod only_holders_vouch;
 pub(crate) mod permitted_stop_is_safe;
+pub(crate) mod permitted_withdrawal_stops_no_writer;
 mod readers_agree;
 mod reads_are_complete_or_say_so;
 pub(crate) mod work_proceeds;

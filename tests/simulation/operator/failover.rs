@@ -1,18 +1,23 @@
 //! Changes the options of logs, and stops, drains and withdraws bookies at random. After each change, compares the
-//! status with real takeovers.
+//! status with real takeovers, and with the use of plain [`ledgers`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fastrand::Rng;
-use inkfast::{LogOptions, LogWriter, Replication};
+use inkfast::{BookieId, LogOptions, LogWriter, Replication};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{Grant, Right};
+use inkfast_control::withdrawal::Withdrawal;
 use tokio::time::sleep;
 
 use super::{Operator, retry};
 use crate::cluster::security;
 use crate::invariants::healthy_means_failover;
+
+use ledgers::{Ledgers, NAMESPACE};
+
+mod ledgers;
 
 /// The group of the last three bookies.
 pub(crate) const GROUP: &str = "fast";
@@ -29,13 +34,18 @@ enum Change {
     Drain,
 }
 
-/// Returns the grants of the application that takes the logs over.
+/// Returns the grants of the application that takes the logs over, and writes the ledgers.
 pub(crate) fn grants() -> Vec<Grant> {
-    security::grants(&LOGS, &[Right::Write])
+    let mut grants = security::grants(&LOGS, &[Right::Write]);
+    for grant in security::grants(&[NAMESPACE], &[Right::Read, Right::Write]) {
+        grants.push(Grant { is_namespace: true, ..grant });
+    }
+    grants
 }
 
 pub(super) async fn run(operator: &mut Operator) {
     let mut random = operator.plan.random.fork();
+    let mut ledgers = Ledgers::new(operator.plan.random.fork());
     let operator = &*operator;
     let mut bookies = BTreeMap::new();
     for machine in operator.session.shape.bookies() {
@@ -49,6 +59,8 @@ pub(super) async fn run(operator: &mut Operator) {
     let catalog = Catalog::new(operator.store.clone());
     let mut changes = BTreeSet::new();
     for _ in 0..STEPS {
+        ledgers.start_writers(operator).await;
+        let mut is_permitted_withdrawal = false;
         if random.u8(..3) == 0 {
             let log = client.log(LOGS[random.usize(..LOGS.len())]);
             let options = random_options(&mut random);
@@ -62,6 +74,9 @@ pub(super) async fn run(operator: &mut Operator) {
             let (machine, change) = undone.unwrap_or(new);
             let is_on = !changes.remove(&(machine, change)) && changes.insert((machine, change));
             tracing::info!(target: "fault", machine, ?change, is_on, "the operator changes a bookie");
+            if is_on && change != Change::Stop {
+                is_permitted_withdrawal = may_withdraw(&catalog, bookies[&machine]).await;
+            }
             match change {
                 Change::Stop if is_on => operator.stop(machine).await,
                 Change::Stop => {
@@ -73,8 +88,16 @@ pub(super) async fn run(operator: &mut Operator) {
             }
         }
         sleep(SETTLING_TIME).await;
+        ledgers.check(operator, is_permitted_withdrawal).await;
         operator.take_over_all(&mut writers, &mut random).await;
     }
+}
+
+/// Returns whether `drain` and `read-only` would proceed without a refusal or a warning about writers.
+async fn may_withdraw(catalog: &Catalog, bookie: BookieId) -> bool {
+    let roster = retry(|| catalog.roster()).await;
+    let leaving = [bookie];
+    retry(|| Withdrawal::assess(catalog, &roster, bookie, &leaving)).await.blocked.is_none()
 }
 
 impl Operator {

@@ -17,7 +17,7 @@ use crate::oracle::Oracle;
 use crate::workloads::racks::RACKS;
 
 /// How long the operator may take for everything. A recovery that is blocked takes a minute to fail.
-const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5000);
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(6000);
 
 /// Runs a seed.
 pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
