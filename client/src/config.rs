@@ -9,7 +9,7 @@ use inkfast_wire::{Identity, IdentityError, LossLimit, Net, Role, check_no_key};
 
 use crate::Error;
 
-pub use file::{CONFIG_VARIABLE, read, relative_to};
+pub use file::{CONFIG_VARIABLE, ClientFile, read, relative_to};
 pub use units::{parse_duration, read_duration};
 
 mod file;

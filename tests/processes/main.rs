@@ -37,6 +37,7 @@ mod everyday;
 mod failover;
 mod foreign_peers;
 mod gate;
+mod guards;
 mod harness;
 mod health;
 mod help;

@@ -10,6 +10,7 @@ use inkfast_metastore::validation::check_address;
 
 use crate::config::{self, User};
 use crate::error::{CommandError, ignore_closed_output};
+use crate::guards::Guards;
 
 pub(crate) use bench::stage_layer;
 
@@ -173,7 +174,7 @@ impl Arguments {
             Command::Ledger(ledger) => {
                 ledger.check()?;
                 let client = config::connect(ledger.user(), config).await?;
-                Box::pin(ledger.run(&client)).await
+                Box::pin(ledger.run(&client, Guards::load(config)?)).await
             }
             Command::Metastore(metastore) => Box::pin(metastore.run(config)).await,
             Command::Doctor(doctor) => {

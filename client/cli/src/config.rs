@@ -4,9 +4,9 @@
 //! otherwise `admin.pem`. All other commands need the client's certificate, even if they then connect as the admin.
 
 use std::path::{Path, PathBuf};
-use std::sync::Once;
+use std::sync::{Once, OnceLock};
 
-use inkfast::config::CONFIG_VARIABLE;
+use inkfast::config::{CONFIG_VARIABLE, ClientFile};
 use inkfast::{Client, Config};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_metastore::validation::usable_addresses;
@@ -16,6 +16,9 @@ use uuid::Uuid;
 
 use crate::error::CommandError;
 use crate::output::note;
+
+/// The key `guard_scripts`, as first read. It is kept because a file such as `<(command)` can be read only once.
+static GUARDS_SCRIPTS: OnceLock<bool> = OnceLock::new();
 
 /// The role in which a command connects. Each role has its own certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,12 +105,28 @@ pub(crate) fn required(user: User, file: Option<&Path>) -> Result<Config, Comman
 /// without either.
 pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, CommandError> {
     let Some(file) = path(file) else { return Ok(None) };
+    let keys = read_client_file(&file)?;
     let config = match user {
-        User::Client | User::HealthCheck => Config::from_file(file),
-        User::Admin => Config::from_file_for_admin(file),
+        User::Client | User::HealthCheck => keys.for_client(&file),
+        User::Admin => keys.for_admin(&file),
     };
     let config = config.map_err(|error| CommandError::Usage(error.to_string()))?;
     Ok(Some(with_valid_addresses(config)))
+}
+
+/// Returns whether the configuration has `guard_scripts = true`. Without a configuration, the key is off.
+pub(crate) fn guards_scripts(file: Option<&Path>) -> Result<bool, CommandError> {
+    if let Some(&known) = GUARDS_SCRIPTS.get() {
+        return Ok(known);
+    }
+    let Some(file) = path(file) else { return Ok(false) };
+    Ok(read_client_file(&file)?.guard_scripts)
+}
+
+fn read_client_file(file: &Path) -> Result<ClientFile, CommandError> {
+    let keys: ClientFile = read(file)?;
+    GUARDS_SCRIPTS.get_or_init(|| keys.guard_scripts);
+    Ok(keys)
 }
 
 /// Returns `file`, or else the file that the environment names.
@@ -151,7 +170,7 @@ pub(crate) fn load_identity(
     Identity::load(certs, role, name).map_err(|error| CommandError::Usage(error.to_string()))
 }
 
-/// Reads the TOML file of a daemon. An unknown key is an error.
+/// Reads a TOML file. An unknown key is an error.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, CommandError> {
     inkfast::config::read(path).map_err(|error| CommandError::Usage(error.to_string()))
 }

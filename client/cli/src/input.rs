@@ -1,7 +1,6 @@
-//! Standard input: splitting it into entries, and confirmation prompts.
+//! Standard input: splitting it into entries.
 
-use std::fmt;
-use std::io::{self, Write};
+use std::io;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -10,31 +9,10 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, stdin};
 use tokio::time::{Duration, timeout};
 
 use crate::error::CommandError;
-use crate::output::note;
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// How long to read an oversized line in order to report its size.
 const LINE_END_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Prints what a command is about to do, and asks for a confirmation unless it was given in advance.
-pub(crate) fn confirm(
-    planned_action: impl fmt::Display,
-    is_confirmed: bool,
-) -> Result<(), CommandError> {
-    note(planned_action);
-    if is_confirmed {
-        return Ok(());
-    }
-
-    write!(io::stderr(), "Type yes to continue: ")?;
-    let mut response = String::new();
-    io::stdin().read_line(&mut response)?;
-    if response.trim() == "yes" {
-        return Ok(());
-    }
-    let why = "not confirmed, so nothing was changed; pass --yes to skip the prompt";
-    Err(CommandError::Failed(why.to_owned()))
-}
 
 /// Parses the size of an entry.
 pub(crate) fn parse_size(text: &str) -> Result<usize, String> {

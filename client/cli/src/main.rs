@@ -53,6 +53,7 @@ mod commands;
 mod config;
 mod deadline;
 mod error;
+mod guards;
 mod http;
 mod input;
 mod monitor;

@@ -18,7 +18,7 @@ pub const CONFIG_VARIABLE: &str = "INKFAST_CONFIG";
 /// The keys of the client's file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ClientFile {
+pub struct ClientFile {
     /// The addresses of the metastore's members.
     metastore: Vec<String>,
     /// The directory of the certificates, relative to the file.
@@ -33,6 +33,48 @@ struct ClientFile {
     /// The client's deadlines. Those that are not in the file have their defaults.
     #[serde(default, deserialize_with = "deadlines")]
     deadlines: Deadlines,
+    /// Whether the `inkfast` command guards scripts as it guards a terminal. The library ignores this key.
+    #[serde(default)]
+    pub guard_scripts: bool,
+}
+
+impl ClientFile {
+    /// Returns the configuration with the client's certificate. `path` is the file that these keys were read from.
+    pub fn for_client(self, path: &Path) -> Result<Config, Error> {
+        self.into_config(path, super::identity)
+    }
+
+    /// Like [`for_client`](Self::for_client), with the admin's certificate.
+    pub fn for_admin(self, path: &Path) -> Result<Config, Error> {
+        self.into_config(path, super::admin_identity)
+    }
+
+    /// Loads the identity with the configured name out of the directory of certificates.
+    fn into_config(
+        self,
+        path: &Path,
+        load_identity: fn(&Path, Option<&str>) -> Result<Identity, Error>,
+    ) -> Result<Config, Error> {
+        let Self {
+            metastore,
+            certs,
+            identity: identity_name,
+            connections,
+            loss_limit,
+            deadlines,
+            guard_scripts: _,
+        } = self;
+        if metastore.is_empty() {
+            return Err(Error::Invalid(format!("{}: `metastore` has no address", path.display())));
+        }
+
+        let certs_directory = relative_to(path, certs);
+        let identity = load_identity(&certs_directory, identity_name.as_deref())?;
+        let budgets = Budgets::default()
+            .with_connections(connections.unwrap_or(NonZeroU8::MIN))
+            .with_loss_limit(loss_limit);
+        Ok(Config { deadlines, budgets, ..Config::new(metastore, identity) })
+    }
 }
 
 impl Config {
@@ -44,18 +86,21 @@ impl Config {
     /// identity = "billing"           # only if the certificates have names
     /// connections = 4                # to each bookie; the default is 1
     /// loss_limit = "8%"              # only for a link that loses packets
+    /// guard_scripts = true           # only for the `inkfast` command: scripts need --yes and --force
     ///
     /// [deadlines]                    # any of the fields of `Deadlines`
     /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d; a bare number means seconds
     /// ```
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, Error> {
-        Self::read_file(path.as_ref(), super::identity)
+        let path = path.as_ref();
+        read::<ClientFile>(path)?.for_client(path)
     }
 
     /// Reads a client configuration file, but uses the admin certificate in its `certs` directory:
     /// `admin-NAME.pem` if `identity` is NAME and that file exists, otherwise `admin.pem`.
     pub fn from_file_for_admin(path: impl AsRef<Path>) -> Result<Self, Error> {
-        Self::read_file(path.as_ref(), super::admin_identity)
+        let path = path.as_ref();
+        read::<ClientFile>(path)?.for_admin(path)
     }
 
     /// Like [`from_file_for_admin`](Self::from_file_for_admin), but returns `None` if the file names an identity, or
@@ -67,31 +112,6 @@ impl Config {
             return None;
         }
         Self::from_file_for_admin(path).ok()
-    }
-
-    /// Reads the file, and the identity with the configured name out of the directory of certificates.
-    fn read_file(
-        path: &Path,
-        load_identity: fn(&Path, Option<&str>) -> Result<Identity, Error>,
-    ) -> Result<Self, Error> {
-        let ClientFile {
-            metastore,
-            certs,
-            identity: identity_name,
-            connections,
-            loss_limit,
-            deadlines,
-        } = read(path)?;
-        if metastore.is_empty() {
-            return Err(Error::Invalid(format!("{}: `metastore` has no address", path.display())));
-        }
-
-        let certs_directory = relative_to(path, certs);
-        let identity = load_identity(&certs_directory, identity_name.as_deref())?;
-        let budgets = Budgets::default()
-            .with_connections(connections.unwrap_or(NonZeroU8::MIN))
-            .with_loss_limit(loss_limit);
-        Ok(Self { deadlines, budgets, ..Self::new(metastore, identity) })
     }
 
     /// Reads the configuration file named by the `INKFAST_CONFIG` environment variable. An empty variable counts as not

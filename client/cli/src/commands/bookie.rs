@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::hosts::Address;
 use crate::config::{self, User};
 use crate::error::CommandError;
+use crate::guards::Guards;
 use crate::output::{Output, print_line, to_ms};
 use crate::views::bookie::BookiesView;
 use checks::{Force, check_read_only};
@@ -71,7 +72,8 @@ pub(crate) enum BookieCommand {
     ///
     /// The command first checks the cluster as it would be without the bookie. It always fails if no other bookie is
     /// writable, and --force overrides the checks below. In a script, which means that standard input is not a
-    /// terminal, some of them are only warnings.
+    /// terminal, some of them are only warnings. With `guard_scripts = true` in the configuration, a script is checked
+    /// like a terminal.
     ///
     /// If a log could not be taken over, or new logs could not be created, it refuses at a terminal. It only warns in a
     /// script, or if the bookie is down. If --survive-rack-loss needs the bookie's rack for that, it refuses in all
@@ -225,7 +227,7 @@ impl BookieCommand {
             Self::Decommission { leaving: LeavingArgs { bookie, force }, accept_loss, yes } => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
                 if accept_loss {
-                    return give_up(&catalog, bookie, yes).await;
+                    return give_up(&catalog, bookie, Guards::load(config)?, yes).await;
                 }
                 decommission(&catalog, bookie, force, config).await?;
                 Ok(print_line(format_args!("bookie {bookie} removed"))?)

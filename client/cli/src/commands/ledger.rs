@@ -1,6 +1,6 @@
 //! `inkfast ledger`: commands for individual ledgers.
 
-use std::io::{self, BufWriter, IsTerminal as _, Write as _};
+use std::io::{self, BufWriter, Write as _};
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -9,17 +9,19 @@ use inkfast::{Client, EntryId, LedgerId, LedgerReader};
 use super::records::{check_range, next_or_flush};
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
-use crate::input::confirm;
-use crate::output::{Output, note, print_line};
+use crate::guards::Guards;
+use crate::output::{Output, note};
 use crate::views::key_values::KeyValuesView;
 use crate::views::ledger::{LedgerView, ledger_recovery_advice};
 
+mod delete;
 mod list;
 mod loss;
 mod recover;
 mod recover_many;
 mod scan;
 mod write;
+mod writer_lookup;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum LedgerCommand {
@@ -56,13 +58,10 @@ pub(crate) enum LedgerCommand {
     /// those that the client may not read, and the JSON has their custom metadata.
     List(list::ListArgs),
     /// Deletes a ledger. Prompts for confirmation if standard input is a terminal
-    Delete {
-        /// The ledger's id
-        id: LedgerId,
-        /// Skips the confirmation prompt
-        #[arg(long)]
-        yes: bool,
-    },
+    ///
+    /// A script needs --yes only if the configuration has `guard_scripts = true`. The command always warns if the
+    /// ledger's writer is connected.
+    Delete(delete::DeleteArgs),
 }
 
 #[derive(clap::Args)]
@@ -103,24 +102,16 @@ impl LedgerCommand {
         }
     }
 
-    pub(crate) async fn run(self, client: &Client) -> Result<(), CommandError> {
+    pub(crate) async fn run(self, client: &Client, guards: Guards) -> Result<(), CommandError> {
         let result = match self {
             // For `write`, a closed output remains an error, because the rest of the input was not written.
             Self::Write(write) => return write.run(client).await,
             Self::Read(read) => read.run(client).await,
             Self::Tail { id, from } => tail(client, id, EntryId::new(from)).await,
-            Self::Recover(recover) => recover.run(client).await,
+            Self::Recover(recover) => recover.run(client, guards).await,
             Self::Show(ledger) => ledger.show(client).await,
             Self::List(list) => list.run(client).await,
-            Self::Delete { id, yes } => {
-                let metadata = client.ledger_metadata(id).await?;
-                let summary = LedgerView::new(&metadata).summary();
-                // Scripts written for the first release cannot answer a prompt.
-                let skip_prompt = yes || !io::stdin().is_terminal();
-                confirm(format_args!("{summary}: it will be permanently deleted"), skip_prompt)?;
-                client.delete_ledger(id).await?;
-                print_line(format_args!("ledger {id} deleted")).map_err(CommandError::from)
-            }
+            Self::Delete(delete) => delete.run(client, guards).await,
         };
         ignore_closed_output(result)
     }

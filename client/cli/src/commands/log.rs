@@ -16,7 +16,7 @@ use super::archive::ArchiveOption;
 use super::records::{FormatArgs, Printer, check_range};
 use crate::advice::for_advice;
 use crate::error::CommandError;
-use crate::input::confirm;
+use crate::guards::Guards;
 use crate::output::{Format, Output, exact_date, note, print_line, records, say_if_long};
 use crate::times::Since;
 use crate::views::log::{LogOrder, LogView, all_logs, figure, log_recovery_advice, log_table};
@@ -60,8 +60,9 @@ pub(crate) enum LogCommand {
     /// Sets or prints the retention policy of logs, by age or size
     ///
     /// The options replace the whole policy. Prints the resulting policy and what it deletes now. If that is
-    /// any record, prompts for confirmation at a terminal. With --matching it always prompts then, and also before a
-    /// policy stops waiting for its archiver or for the cursors.
+    /// any record, prompts for confirmation at a terminal, and needs --yes in a script if the configuration has
+    /// `guard_scripts = true`. With --matching it always prompts then, and also before a policy
+    /// stops waiting for its archiver or for the cursors.
     Retain(retain::RetainArgs),
     /// Lists the cursors of a log or of all logs with their lag in records, and moves or deletes one
     Cursors(cursors::CursorsArgs),
@@ -190,11 +191,12 @@ impl LogCommand {
         client: &Client,
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
+        let guards = Guards::load(config)?;
         match self {
             Self::Write(write) => write.run(client).await,
             Self::Read(read) => read.run(client).await,
             Self::Tail(tail) => tail.run(client).await,
-            Self::Retain(args) => args.run(client).await,
+            Self::Retain(args) => args.run(client, guards).await,
             Self::Trim(args) => args.run(client).await,
             Self::List { filter, sort, output } => list(client, &filter, sort, &output).await,
             Self::Cursors(args) => args.run(client, config).await,
@@ -204,7 +206,10 @@ impl LogCommand {
                 // Read the options only to fail before the prompt if the log does not exist.
                 // If access is denied, `needing` makes the error name the right that the command needs.
                 log.needing(&[Right::Write], log.options()).await?;
-                confirm(format_args!("log {name}: it will never accept another record"), yes)?;
+                guards.confirm(
+                    format_args!("log {name}: it will never accept another record"),
+                    yes,
+                )?;
                 let end = say_if_long("waiting to recover the last segment", log.seal()).await?;
                 Ok(print_line(format_args!("log {name} sealed before position {end}"))?)
             }
@@ -228,7 +233,7 @@ impl LogCommand {
             Self::Takeovers { name, output } => {
                 Ok(output.print(&TakeoversView::new(&client.log(&name).segments().await?))?)
             }
-            Self::Delete { name, yes } => delete(client, &name, yes).await,
+            Self::Delete { name, yes } => delete(client, &name, guards, yes).await,
         }
     }
 }
@@ -418,7 +423,12 @@ async fn list(
 }
 
 /// Deletes a log, after a prompt that says how many records it has and how many of them are not archived.
-async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandError> {
+async fn delete(
+    client: &Client,
+    name: &str,
+    guards: Guards,
+    yes: bool,
+) -> Result<(), CommandError> {
     let log = client.log(name);
     let read_metadata =
         async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
@@ -444,7 +454,7 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
             }
         }
 
-        confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
+        guards.confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
         // The answer to the prompt applies only to the log that it described.
         if read_metadata().await?.is_some_and(|current| current.id != metadata.id) {
             let why = format!(

@@ -1,13 +1,12 @@
 //! The checks before a bookie is made read-only or drained.
 //!
-//! A check fails at a terminal, and only warns otherwise, because scripts for release 0.1.1 cannot pass `--force`. The
-//! exceptions are the rules that those scripts do not know.
+//! A check fails if the [guards](crate::guards) apply, and only warns otherwise, because scripts for release 0.1.1 cannot
+//! pass `--force`. The exceptions are the rules that those scripts do not know.
 //!
 //! A *withdrawal* describes the harm if a bookie stops accepting writes: `blocked` names the logs that could not be
 //! taken over, and `misplaced` the ledgers that would be placed worse.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use tokio::time::timeout;
 
 use crate::config::{self, User};
 use crate::error::CommandError;
+use crate::guards::Guards;
 use crate::output::note;
 
 /// A registered bookie that takes longer to respond counts as down.
@@ -32,7 +32,7 @@ const ADVICE: &str = "start another bookie with the same rack and group";
 pub(crate) struct Force {
     /// Proceeds even if logs could not be created or taken over without the bookie, or if a drain would violate the
     /// placement rule of a ledger. If standard input is not a terminal, the command proceeds anyway, with a warning,
-    /// unless a drain would violate --survive-rack-loss or --group
+    /// unless the configuration has `guard_scripts = true`, or a drain would violate --survive-rack-loss or --group
     #[arg(long)]
     force: bool,
 }
@@ -49,18 +49,22 @@ impl Force {
     }
 
     /// Fails if a drain would block takeovers or misplace ledgers, in the cases that `bookie drain --help` lists.
-    fn refuse_drain(self, withdrawal: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
-        let is_terminal = io::stdin().is_terminal();
+    fn refuse_drain(
+        self,
+        withdrawal: &Withdrawal,
+        is_down: bool,
+        guards: Guards,
+    ) -> Result<(), CommandError> {
         // A bookie that `--survive-rack-loss` needs is always protected, and any other only while it is up and the
-        // command runs at a terminal.
-        let protects_takeovers = withdrawal.is_needed_for_its_rack || (!is_down && is_terminal);
+        // guards apply.
+        let protects_takeovers = withdrawal.is_needed_for_its_rack || (!is_down && guards.apply());
         if protects_takeovers {
             self.refuse(withdrawal.blocked.as_deref())?;
         }
 
         // The strict rules are `--survive-rack-loss` and `--group`. They are enforced in scripts too.
         let protects_placement =
-            withdrawal.violates_strict_rule || (withdrawal.violates_rule && is_terminal);
+            withdrawal.violates_strict_rule || (withdrawal.violates_rule && guards.apply());
         if protects_placement {
             self.refuse(withdrawal.misplaced.as_deref())?;
         }
@@ -82,7 +86,7 @@ pub(super) async fn check_read_only(
         return Ok(());
     }
 
-    if io::stdin().is_terminal() && is_up(catalog, bookie, config).await? {
+    if Guards::load(config)?.apply() && is_up(catalog, bookie, config).await? {
         // The command is not forced, so this fails.
         force.refuse(Some(&blocked))?;
     }
@@ -101,6 +105,7 @@ pub(super) async fn check_drain(
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
+    let guards = Guards::load(config)?;
     let mut watch = RosterWatch::start(catalog);
     // The bookies that were down in the previous round.
     let mut previously_down = BTreeSet::new();
@@ -137,7 +142,7 @@ pub(super) async fn check_drain(
             // Whether the bookie is down matters only if its drain, or that of another one, blocks takeovers.
             let may_matter = withdrawal.blocked.is_some() || bookies.len() > 1;
             let is_down = may_matter && !is_up(catalog, bookie, config).await?;
-            force.refuse_drain(&withdrawal, is_down)?;
+            force.refuse_drain(&withdrawal, is_down, guards)?;
 
             if is_down {
                 down.insert(bookie);

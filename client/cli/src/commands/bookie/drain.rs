@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::checks::{Force, cancelled, check_drain, is_up};
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::input::confirm;
+use crate::guards::Guards;
 use crate::output::{Progress, counted, print_line};
 
 /// How often the progress of a drain is checked.
@@ -60,6 +60,7 @@ pub(super) async fn decommission(
 pub(super) async fn give_up(
     catalog: &Catalog,
     bookie: BookieId,
+    guards: Guards,
     skip_prompt: bool,
 ) -> Result<(), CommandError> {
     let running_error = || {
@@ -73,7 +74,7 @@ pub(super) async fn give_up(
     }
 
     let ledgers = counted(catalog.all_ledgers_of(bookie).await?.len(), "ledger");
-    confirm(
+    guards.confirm(
         format_args!(
             "bookie {bookie} has {ledgers}, and will never be able to start again: entries without another \
              replica will be permanently lost"

@@ -10,7 +10,7 @@ use inkfast::{
 };
 
 use crate::error::CommandError;
-use crate::input::confirm;
+use crate::guards::Guards;
 use crate::output::note;
 
 /// How many lost ranges are shown.
@@ -31,6 +31,7 @@ pub(super) async fn force_close(
     client: &Client,
     id: LedgerId,
     why: &RecoveryError,
+    guards: Guards,
     skip_prompt: bool,
 ) -> Result<LedgerReader, CommandError> {
     note(format_args!("the recovery has failed: reading what is left of ledger {id}"));
@@ -50,7 +51,7 @@ pub(super) async fn force_close(
         describe_bookies(&remains.missing),
     );
 
-    confirm(&loss_report, skip_prompt)?;
+    guards.confirm(&loss_report, skip_prompt)?;
     let reader = client.force_end(&remains, loss_report).await?;
     warn_of_awaited(id, &remains);
     Ok(reader)

@@ -1,19 +1,16 @@
 //! `inkfast ledger recover`: its arguments, and the recovery of one ledger.
 
-use std::time::Duration;
-
 use inkfast::{Client, Error, LedgerId};
-use inkfast_control::writers::{Writer, WriterQuery};
+use inkfast_control::writers::Writer;
 
 use super::loss;
 use super::recover_many::{RecoverMany, Selection};
+use super::writer_lookup::writer_of;
 use crate::advice::for_advice;
 use crate::error::CommandError;
+use crate::guards::Guards;
 use crate::output::{Format, Output, note, print_line, say_if_long};
 use crate::views::ledger::LedgerView;
-
-/// How long a bookie that does not respond delays a recovery, for the sake of a warning.
-const WRITER_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("many").conflicts_with_all(["id", "accept_loss"])))]
@@ -58,7 +55,7 @@ pub(crate) struct RecoverArgs {
 }
 
 impl RecoverArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+    pub(super) async fn run(self, client: &Client, guards: Guards) -> Result<(), CommandError> {
         let Self { id, abandoned, namespace, dry_run, output, accept_loss, yes, .. } = self;
         let Some(id) = id else {
             let selection = if abandoned { Selection::Abandoned } else { Selection::InRecovery };
@@ -68,7 +65,9 @@ impl RecoverArgs {
         if accept_loss {
             loss::announce_recovery(client, id).await?;
         }
-        if for_advice(has_connected_writer(client, id)).await == Some(true) {
+        if let Some(metadata) = for_advice(client.ledger_metadata(id)).await
+            && writer_of(client, &metadata).await == Some(Writer::Connected)
+        {
             note(format_args!(
                 "warning: the writer of ledger {id} is connected, or has crashed in the last seconds: fencing it"
             ));
@@ -78,7 +77,7 @@ impl RecoverArgs {
             "waiting to recover the ledger: `inkfast status` shows whether its bookies are down";
         let reader = match say_if_long(waiting, client.recover_ledger(id)).await {
             Err(Error::NotRecovered { why, .. }) if accept_loss => {
-                loss::force_close(client, id, &why, yes).await?
+                loss::force_close(client, id, &why, guards, yes).await?
             }
             // The ledger is closed, but may still have entries that no bookie has.
             Ok(reader) if accept_loss => match loss::examine(client, &reader).await? {
@@ -106,11 +105,4 @@ impl RecoverArgs {
         }
         Ok(())
     }
-}
-
-async fn has_connected_writer(client: &Client, id: LedgerId) -> Result<bool, Error> {
-    let metadata = client.ledger_metadata(id).await?;
-    let roster = client.catalog().roster().await?;
-    let writers = WriterQuery::new(client, WRITER_TIMEOUT).writers(&roster, &[metadata]).await;
-    Ok(writers.get(&id) == Some(&Writer::Connected))
 }

@@ -1,7 +1,6 @@
 //! `inkfast log retain`.
 
 use std::fmt;
-use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
@@ -15,7 +14,7 @@ use serde::Serialize;
 use super::selection::{Batch, Selection};
 use crate::advice::for_advice;
 use crate::error::CommandError;
-use crate::input::confirm;
+use crate::guards::Guards;
 use crate::output::{Output, counted, note};
 use crate::views::policy::{PolicyView, duration, size};
 
@@ -71,7 +70,7 @@ struct RetainView {
 
 impl RetainArgs {
     /// Sets the policy of the selected logs, and prints its effect. Without a new policy, prints the stored one.
-    pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
+    pub(super) async fn run(&self, client: &Client, guards: Guards) -> Result<(), CommandError> {
         let new_policy = self.policy()?;
         self.warn_of_missing_units();
         let to_store = if self.logs.dry_run { None } else { new_policy };
@@ -80,15 +79,15 @@ impl RetainArgs {
             Some(name) => {
                 let view = self.preview(client, name, new_policy).await?;
                 if let Some(new_policy) = to_store {
-                    // For a single log, only a user at a terminal is asked. A script needs no `--yes`.
-                    if view.expired_records > 0 && !self.yes && io::stdin().is_terminal() {
-                        confirm(format_args!("with this policy, {view}"), self.yes)?;
+                    // For a single log, an unguarded script needs no `--yes`.
+                    if view.expired_records > 0 && !self.yes && guards.apply() {
+                        guards.confirm(format_args!("with this policy, {view}"), self.yes)?;
                     }
                     client.log(name).set_retention(new_policy).await?;
                 }
                 self.output.print(&view).map_err(Into::into)
             }
-            None => self.run_matching(client, new_policy, to_store).await,
+            None => self.run_matching(client, guards, new_policy, to_store).await,
         };
         self.logs.note_dry_run();
         outcome
@@ -99,6 +98,7 @@ impl RetainArgs {
     async fn run_matching(
         &self,
         client: &Client,
+        guards: Guards,
         new_policy: Option<Retention>,
         to_store: Option<Retention>,
     ) -> Result<(), CommandError> {
@@ -114,7 +114,7 @@ impl RetainArgs {
             if records > 0 || unprotected > 0 {
                 let logs = counted(views.len(), "log");
                 let unprotected = counted(unprotected, "log");
-                confirm(
+                guards.confirm(
                     format_args!(
                         "for {logs}, this policy deletes {records} records now, and stops waiting for the archiver or the cursors of \
                          {unprotected}; --dry-run lists the logs"

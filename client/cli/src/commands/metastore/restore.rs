@@ -1,6 +1,5 @@
 //! `inkfast metastore recover`, and its older forms `restore` and `rebuild`: create the first member of a new metastore.
 
-use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -15,7 +14,7 @@ use super::unreadable::{Chosen, Unreadable, check_superseded};
 use crate::commands::{addresses, reject_config};
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::input::confirm;
+use crate::guards::Guards;
 use crate::output::{Progress, counted, note, print_line};
 use view::{print_dry_run, print_in_force, print_pause, print_prepared, print_steps};
 
@@ -60,7 +59,8 @@ pub(crate) struct RestoreArgs {
     /// affected logs get a gap
     #[arg(long, requires = "bookies")]
     accept_loss: bool,
-    /// Does not prompt at a terminal before a restore without --bookies
+    /// Does not prompt at a terminal before a restore without --bookies. A script needs it only if the file named by
+    /// INKFAST_CONFIG has `guard_scripts = true`
     #[arg(long)]
     yes: bool,
 }
@@ -222,8 +222,13 @@ impl RestoreArgs {
                        can those of ledgers that have moved to other bookies since, every log gets a gap, and logs from \
                        after the backup are missing, so that their writers start again at position 0; use `inkfast \
                        metastore recover` instead, which can also undo this for each log until it is taken over";
-        let skips_prompt = self.yes || self.dry_run || !io::stdin().is_terminal();
-        confirm(warning, skips_prompt)?;
+        // This command needs no configuration, so scripts run it with one that is missing or invalid too.
+        let guards = Guards::load(config).unwrap_or_else(|error| {
+            note(format_args!("warning: continuing without `guard_scripts`: {error}"));
+            Guards::UnguardedScript
+        });
+        let skips_prompt = self.yes || self.dry_run || !guards.apply();
+        guards.confirm(warning, skips_prompt)?;
 
         let dir = if self.dry_run { None } else { self.dir };
         let Some(dir) = dir else {
