@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Once};
 
-use futures::stream::{StreamExt, TryStreamExt};
+use futures::future::{join_all, ready};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_metastore::{Condition, KeyValue, Scan, Transaction};
 use inkfast_protocol::log::VersionedLedger;
@@ -26,6 +27,8 @@ use crate::{Catalog, CatalogError, Key, Kind, ScanStream};
 pub const LEDGER_IDS: &str = "ledgers";
 /// How often a deletion begins again because the metadata changed under it.
 const DELETE_TRIES_MAX: usize = 16;
+/// How many ledgers the list of a namespace reads at once. Concurrent reads share their requests.
+const LIST_READS_MAX: usize = 256;
 
 impl Catalog {
     /// Returns an id that was never given to a ledger.
@@ -203,39 +206,54 @@ impl Catalog {
     ///
     /// A ledger that cannot be decoded is an item with [`CatalogError::Corrupt`], after which the list continues.
     pub fn ledgers(&self, namespace: Option<&str>) -> ScanStream<LedgerMetadata> {
-        let decode = |entry: KeyValue| {
-            LedgerMetadata::decode(&entry.value)
-                .map_err(|why| CatalogError::corrupt(&entry.key, why))
-        };
         let Some(namespace) = namespace else {
-            return self.entries(Kind::Ledger.prefix()).map(move |entry| decode(entry?)).boxed();
+            return self.entries(Kind::Ledger.prefix()).map(|entry| decode(&entry?)).boxed();
         };
 
-        // The keys of a namespace hold only ids, so each ledger takes a read of its own.
+        // The keys of a namespace hold only ids, so each ledger takes a read of its own. A batch of reads is complete
+        // before its first ledger is returned, so no request times out while the caller pauses.
         let listed = self.entries(Kind::Namespace.within(&namespace.to_owned()));
         let catalog = self.clone();
         let warning = Arc::new(Once::new());
-        let read_ledger = move |entry: KeyValue| {
-            let (catalog, warning) = (catalog.clone(), Arc::clone(&warning));
-            async move {
-                let key = Key::Ledger(ledger_in(&entry.key)?).to_string();
-                match catalog.store.get(&key).await {
-                    Err(error) if error.denial().is_some() => {
-                        // Skip a ledger that the caller may not read. But a blocked caller should get an error instead
-                        // of an empty list, so read the namespace key, which every other client may read.
-                        catalog.store.get(&entry.key).await?;
-                        warning.call_once(|| tracing::warn!(%error, "the list omits ledgers that this client may not read"));
-                        Ok(None)
-                    }
-                    Err(error) => Err(error.into()),
-                    Ok(Some(ledger)) => decode(ledger).map(Some),
-                    // The ledger was deleted after it was listed.
-                    Ok(None) => Ok(None),
-                }
-            }
+        let read_batch = move |batch: Vec<Result<KeyValue, CatalogError>>| {
+            let reads = batch.into_iter().map(|entry| {
+                let catalog = catalog.clone();
+                let warning = Arc::clone(&warning);
+                async move { catalog.listed_ledger(&entry?.key, &warning).await }
+            });
+            join_all(reads)
         };
-        listed.try_filter_map(read_ledger).boxed()
+        let outcomes = listed.chunks(LIST_READS_MAX).then(read_batch).flat_map(stream::iter);
+        outcomes.try_filter_map(|ledger| ready(Ok(ledger))).boxed()
     }
+
+    /// Reads the ledger that a key of a namespace lists. Returns none if the caller may not read it, or it is deleted.
+    async fn listed_ledger(
+        &self,
+        namespace_key: &str,
+        warning: &Once,
+    ) -> Result<Option<LedgerMetadata>, CatalogError> {
+        let key = Key::Ledger(ledger_in(namespace_key)?).to_string();
+        match self.store.get(&key).await {
+            Err(error) if error.denial().is_some() => {
+                // Skip a ledger that the caller may not read. But a blocked caller should get an error instead
+                // of an empty list, so read the namespace key, which every other client may read.
+                self.store.get(namespace_key).await?;
+                warning.call_once(
+                    || tracing::warn!(%error, "the list omits ledgers that this client may not read"),
+                );
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+            Ok(Some(ledger)) => decode(&ledger).map(Some),
+            // The ledger was deleted after it was listed.
+            Ok(None) => Ok(None),
+        }
+    }
+}
+
+fn decode(stored: &KeyValue) -> Result<LedgerMetadata, CatalogError> {
+    LedgerMetadata::decode(&stored.value).map_err(|why| CatalogError::corrupt(&stored.key, why))
 }
 
 /// Returns the transaction that replaces a ledger's metadata, and marks the replicas on the `incomplete` bookies.
@@ -309,3 +327,6 @@ pub(crate) fn without_ledger(
     }
     Ok(transaction)
 }
+
+#[cfg(test)]
+mod tests;
