@@ -112,6 +112,30 @@ fn only_abandoned_ledgers_of_the_namespace_are_recovered() {
 }
 
 #[test]
+fn a_mistyped_namespace_causes_a_warning_and_no_failure() {
+    let cluster = Cluster::start(3);
+    cluster.cli.write(&["--namespace", "billing"], "entry\n");
+    for command in
+        [&["ledger", "list", "--state", "open"][..], &["ledger", "recover", "--abandoned"]]
+    {
+        let notes = |namespace| {
+            let outcome = cluster.cli.run(&[command, &["--namespace", namespace]].concat());
+            assert_eq!(outcome.status, Some(0), "{outcome}");
+            outcome.stderr
+        };
+        // The command selects no ledger of this namespace either.
+        assert_eq!(notes("billing"), "");
+        for typo in ["", "bill", "billing/", "billing\r"] {
+            let notes = notes(typo);
+            assert!(
+                notes.starts_with(&format!("warning: the namespace {typo:?} has no")),
+                "{notes}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_silent_bookie_is_no_evidence_and_a_writer_that_returns_is_spared() {
     let mut cluster = Cluster::start(3);
     let mut writer = cluster.cli.writer(&[]);

@@ -227,6 +227,13 @@ impl Catalog {
         outcomes.try_filter_map(|ledger| ready(Ok(ledger))).boxed()
     }
 
+    /// Returns whether a namespace has any ledger, even one that the caller may not read.
+    pub async fn has_ledgers(&self, namespace: &str) -> Result<bool, CatalogError> {
+        let prefix = Kind::Namespace.within(&namespace.to_owned());
+        let page = self.store.scan(Scan { limit: 1, ..Scan::new(prefix) }).await?;
+        Ok(!page.entries.is_empty())
+    }
+
     /// Reads the ledger that a key of a namespace lists. Returns none if the caller may not read it, or it is deleted.
     async fn listed_ledger(
         &self,

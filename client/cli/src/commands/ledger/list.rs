@@ -9,7 +9,7 @@ use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::Writer;
 
-use super::scan::{Scan, denial};
+use super::scan::{Scan, denial, warn_of_empty_namespace};
 use crate::commands::bookie;
 use crate::error::CommandError;
 use crate::output::{Format, Output, escaped, note};
@@ -35,7 +35,7 @@ pub(crate) enum StateFilter {
 
 #[derive(clap::Args)]
 pub(crate) struct ListArgs {
-    /// Lists only the ledgers of this namespace
+    /// Lists only the ledgers of this namespace. Warns if it has none at all
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
     /// Lists only the ledgers that have this bookie in some fragment: its id, address, name or host
@@ -82,6 +82,7 @@ impl ListArgs {
                 "warning: the plain ledgers of this namespace are omitted: {denial}"
             ));
         }
+        warn_of_empty_namespace(client, namespace).await;
         let mut scan = Scan::new(client, namespace, is_wanted);
         let mut stdout = BufWriter::new(io::stdout().lock());
 

@@ -28,7 +28,7 @@ pub(crate) struct RecoverArgs {
     /// Closes all ledgers that are in recovery, for example after a metastore restore. Leaves open ledgers alone
     #[arg(long, group = "many")]
     all: bool,
-    /// With --abandoned or --all, recovers only the ledgers of this namespace
+    /// With --abandoned or --all, recovers only the ledgers of this namespace. Warns if it has none at all
     #[arg(long, value_name = "NAME", requires = "many", conflicts_with = "id")]
     namespace: Option<String>,
     /// With --abandoned or --all, only prints the ledgers that would be recovered

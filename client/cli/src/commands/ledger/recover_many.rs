@@ -11,7 +11,7 @@ use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::scan::{Scan, denial};
+use super::scan::{Scan, denial, warn_of_empty_namespace};
 use crate::error::CommandError;
 use crate::output::{Format, Output, Progress, note, print_line};
 use crate::views::ledger::LedgerView;
@@ -87,6 +87,7 @@ enum Outcome {
 impl RecoverMany {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         self.check_permission(client).await?;
+        warn_of_empty_namespace(client, self.namespace.as_deref()).await;
         let Found { selected, left_open } = self.select(client).await?;
         let mut ledgers = Vec::new();
         let progress = Progress::bar("recovering ledgers");

@@ -67,3 +67,13 @@ pub(super) async fn denial(
     let subject = Subject::Namespace(namespace?.to_owned());
     for_advice(Permissions::read(client)).await?.check_any(rights, &subject).err()
 }
+
+/// Warns if a namespace has no ledger at all, because its name may be mistyped.
+pub(super) async fn warn_of_empty_namespace(client: &Client, namespace: Option<&str>) {
+    let Some(namespace) = namespace else { return };
+    if for_advice(client.catalog().has_ledgers(namespace)).await == Some(false) {
+        note(format_args!(
+            "warning: the namespace {namespace:?} has no ledgers: `inkfast ledger list` shows the namespace of each ledger"
+        ));
+    }
+}
