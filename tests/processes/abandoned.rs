@@ -112,6 +112,27 @@ fn only_abandoned_ledgers_of_the_namespace_are_recovered() {
 }
 
 #[test]
+fn a_dry_run_for_one_ledger_reports_its_writer_and_does_not_fence_it() {
+    let cluster = Cluster::start(3);
+    let cli = &cluster.cli;
+    let mut writer = cli.writer(&[]);
+    let ledger = writer.ledger.clone();
+    let dry_run = ["ledger", "recover", &ledger, "--dry-run"];
+    wait_until("the dry run names the writer", || {
+        let text = String::from_utf8(cli.run(&dry_run).expect_success()).unwrap();
+        text.ends_with("open: it would be recovered, which would fence its connected writer\n")
+    });
+    assert_eq!(run_json(cli, &dry_run)["would_recover"], true);
+    cli.run(&[&dry_run[..], &["--accept-loss"]].concat()).expect_failure(2);
+
+    writer.send(lines(0..1));
+    writer.end_input();
+    writer.wait().0.expect_success();
+    let closed = run_json(cli, &dry_run);
+    assert_eq!(json!([closed["would_recover"], closed["last_entry"]]), json!([false, 0]));
+}
+
+#[test]
 fn a_mistyped_namespace_causes_a_warning_and_no_failure() {
     let cluster = Cluster::start(3);
     cluster.cli.write(&["--namespace", "billing"], "entry\n");

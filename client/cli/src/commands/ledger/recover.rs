@@ -1,7 +1,10 @@
 //! `inkfast ledger recover`: its arguments, and the recovery of one ledger.
 
+use std::fmt;
+
 use inkfast::{Client, Error, LedgerId};
 use inkfast_control::writers::Writer;
+use serde::Serialize;
 
 use super::loss;
 use super::recover_many::{RecoverMany, Selection};
@@ -10,7 +13,7 @@ use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::guards::Guards;
 use crate::output::{Format, Output, note, print_line, say_if_long};
-use crate::views::ledger::LedgerView;
+use crate::views::ledger::{LedgerView, WriterView};
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("many").conflicts_with_all(["id", "accept_loss"])))]
@@ -31,8 +34,8 @@ pub(crate) struct RecoverArgs {
     /// With --abandoned or --all, recovers only the ledgers of this namespace. Warns if it has none at all
     #[arg(long, value_name = "NAME", requires = "many", conflicts_with = "id")]
     namespace: Option<String>,
-    /// With --abandoned or --all, only prints the ledgers that would be recovered
-    #[arg(long, requires = "many", conflicts_with = "id")]
+    /// Only prints the ledgers that would be recovered, and fences no writer
+    #[arg(long, conflicts_with = "accept_loss")]
     dry_run: bool,
     #[command(flatten)]
     output: Output,
@@ -54,6 +57,16 @@ pub(crate) struct RecoverArgs {
     yes: bool,
 }
 
+/// The result of a dry run for one ledger. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct Preview<'a> {
+    dry_run: bool,
+    /// False if the ledger is closed already.
+    would_recover: bool,
+    #[serde(flatten)]
+    ledger: LedgerView<'a>,
+}
+
 impl RecoverArgs {
     pub(super) async fn run(self, client: &Client, guards: Guards) -> Result<(), CommandError> {
         let Self { id, abandoned, namespace, dry_run, output, accept_loss, yes, .. } = self;
@@ -62,6 +75,9 @@ impl RecoverArgs {
             let recovery = RecoverMany { selection, namespace, dry_run, output };
             return recovery.run(client).await;
         };
+        if dry_run {
+            return preview(client, id, &output).await;
+        }
         if accept_loss {
             loss::announce_recovery(client, id).await?;
         }
@@ -104,5 +120,30 @@ impl RecoverArgs {
             );
         }
         Ok(())
+    }
+}
+
+/// Prints what the recovery of a ledger would do.
+async fn preview(client: &Client, id: LedgerId, output: &Output) -> Result<(), CommandError> {
+    let metadata = client.ledger_metadata(id).await?;
+    let mut ledger = LedgerView::new(&metadata);
+    ledger.writer = writer_of(client, &metadata).await.map(WriterView::from);
+    let would_recover = metadata.entry_count().is_none();
+    Ok(output.print(&Preview { dry_run: true, would_recover, ledger })?)
+}
+
+impl fmt::Display for Preview<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let summary = self.ledger.summary();
+        if !self.would_recover {
+            return write!(f, "{summary}: nothing to recover");
+        }
+        let effect = match self.ledger.writer {
+            Some(WriterView::Connected) => ", which would fence its connected writer",
+            Some(WriterView::Unknown) => ", which would fence a writer that may be connected",
+            Some(WriterView::None) => ", and has no writer",
+            None => "",
+        };
+        write!(f, "{summary}: it would be recovered{effect}")
     }
 }
