@@ -1,6 +1,9 @@
 //! A ledger returns the bytes that were written to it.
 
+use inkfast::{Client, Config};
+use inkfast_protocol::lost::Collector;
 use serde_json::{Value, json};
+use tokio::runtime::Runtime;
 
 use crate::harness::{Cluster, assert_keeps_confirmed, lines};
 
@@ -29,6 +32,76 @@ fn a_range_has_exactly_its_entries() {
     assert!(read(&["--to", "12"]) == lines(0..13));
     assert!(read(&["--from", "4990"]) == lines(4990..5000));
     assert!(read(&["--from", "4999", "--to", "4999"]) == lines(4999..5000));
+}
+
+#[test]
+fn a_read_and_a_tail_start_with_the_last_entries() {
+    let cluster = Cluster::start(3);
+    let closed = cluster.cli.write(&[], lines(0..10));
+    let empty = cluster.cli.write(&[], "");
+    for command in ["read", "tail"] {
+        let last = |ledger, count| {
+            cluster.cli.run(&["ledger", command, ledger, "--last", count]).expect_success()
+        };
+        assert_eq!(last(&closed, "3"), lines(7..10));
+        assert_eq!(last(&closed, "11"), lines(0..10));
+        assert_eq!(last(&closed, "0"), b"");
+        assert_eq!(last(&empty, "3"), b"");
+    }
+
+    let mut writer = cluster.cli.writer(&[]);
+    writer.send(lines(0..10));
+    writer.wait_confirmed(9);
+    let mut tail = cluster.cli.start(&["ledger", "tail", &writer.ledger, "--last", "2"]);
+    assert_eq!(tail.next_line(), Some(lines(8..9)));
+    writer.send(lines(10..12));
+    writer.end_input();
+    assert_eq!(tail.wait().expect_success(), lines(9..12));
+}
+
+#[test]
+fn the_last_entries_skip_lost_ones_with_a_warning() {
+    let cluster = Cluster::start(3);
+    let ledger = cluster.cli.write(&[], lines(0..10));
+    Runtime::new().unwrap().block_on(async {
+        let config = Config::from_file_for_admin(cluster.home().join("client.toml")).unwrap();
+        let admin = Client::connect(config).await.unwrap();
+        let mut known = admin.catalog().ledger(ledger.parse().unwrap()).await.unwrap();
+        let mut lost = Collector::new(&known.value);
+        for entry in 0..10 {
+            lost.push([6, 7, 9].contains(&entry));
+        }
+        let mut metadata = known.value.clone();
+        metadata.set_lost_entries(&lost.finish(), "admin", 0);
+        let version = known.version;
+        admin.catalog().replace(&mut known, version, metadata).await.unwrap();
+    });
+
+    for command in ["read", "tail"] {
+        let outcome = cluster.cli.run(&["ledger", command, &ledger, "--last", "3"]);
+        assert_eq!(outcome.stderr.matches("warning: ").count(), 2, "{outcome}");
+        assert_eq!(outcome.expect_success(), [lines(4..6), lines(8..9)].concat());
+    }
+}
+
+#[test]
+fn entries_are_printed_as_json() {
+    let cluster = Cluster::start(3);
+    let ledger = cluster.cli.write(&[], b"first\ntext\n\xff".as_slice());
+    for command in ["read", "tail"] {
+        let printed = cluster.cli.run(&["ledger", command, &ledger, "--from", "1", "--json"]);
+        let printed = String::from_utf8(printed.expect_success()).unwrap();
+        let mut entries: Vec<Value> =
+            printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        for entry in &mut entries {
+            let time_ms = entry.as_object_mut().unwrap().remove("time_ms").unwrap();
+            assert!(time_ms.as_u64() > Some(0), "{printed}");
+        }
+        assert_eq!(
+            entries,
+            [json!({"entry": 1, "text": "text\n"}), json!({"entry": 2, "base64": "/w=="})]
+        );
+    }
 }
 
 #[test]

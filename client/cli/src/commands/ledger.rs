@@ -1,22 +1,20 @@
 //! `inkfast ledger`: commands for individual ledgers.
 
-use std::io::{self, BufWriter, Write as _};
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use inkfast::{Client, EntryId, LedgerId, LedgerReader};
+use inkfast::{Client, LedgerId};
 
-use super::records::{check_range, next_or_flush};
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::guards::Guards;
-use crate::output::{Output, note};
+use crate::output::Output;
 use crate::views::key_values::KeyValuesView;
-use crate::views::ledger::{LedgerView, ledger_recovery_advice};
+use crate::views::ledger::LedgerView;
 
 mod delete;
 mod list;
 mod loss;
+mod read;
 mod recover;
 mod recover_many;
 mod scan;
@@ -34,15 +32,9 @@ pub(crate) enum LedgerCommand {
     /// Does not affect the writer. If part of the range is unconfirmed or beyond the end of the
     /// ledger, the command fails and prints nothing. If the writer has crashed, its last entries may be missing until
     /// the ledger is recovered: then the command warns.
-    Read(ReadArgs),
+    Read(read::ReadArgs),
     /// Prints the entries of a ledger as they are confirmed, until the ledger is closed
-    Tail {
-        /// The ledger's id
-        id: LedgerId,
-        /// The first entry to print
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        from: u64,
-    },
+    Tail(read::TailArgs),
     /// Recovers and closes a ledger whose writer has crashed, and prints the number of its last
     /// entry
     ///
@@ -65,18 +57,6 @@ pub(crate) enum LedgerCommand {
 }
 
 #[derive(clap::Args)]
-pub(crate) struct ReadArgs {
-    /// The ledger's id
-    id: LedgerId,
-    /// The first entry to print
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    from: u64,
-    /// The last entry to print [default: the last confirmed entry]
-    #[arg(long, value_name = "M")]
-    to: Option<u64>,
-}
-
-#[derive(clap::Args)]
 pub(crate) struct LedgerArgs {
     /// The ledger's id
     id: LedgerId,
@@ -89,7 +69,7 @@ impl LedgerCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
-            Self::Read(read) => check_range(Some(read.from), read.to),
+            Self::Read(read) => read.check(),
             _ => Ok(()),
         }
     }
@@ -107,7 +87,7 @@ impl LedgerCommand {
             // For `write`, a closed output remains an error, because the rest of the input was not written.
             Self::Write(write) => return write.run(client).await,
             Self::Read(read) => read.run(client).await,
-            Self::Tail { id, from } => tail(client, id, EntryId::new(from)).await,
+            Self::Tail(tail) => tail.run(client).await,
             Self::Recover(recover) => recover.run(client, guards).await,
             Self::Show(ledger) => ledger.show(client).await,
             Self::List(list) => list.run(client).await,
@@ -125,51 +105,4 @@ impl LedgerArgs {
         view.custom_metadata = Some(KeyValuesView::new(metadata.application_metadata()));
         Ok(self.output.print(&view)?)
     }
-}
-
-impl ReadArgs {
-    async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let reader = client.open_ledger(self.id).await?;
-        let from = EntryId::new(self.from);
-        if let Some(to) = self.to {
-            return print_entries(&reader, from, EntryId::new(to)).await;
-        }
-
-        let end = reader.last_to_read().await?;
-        let printed = match end.last {
-            // Reading an empty ledger from its start is not an error.
-            None if from == EntryId::FIRST => Ok(()),
-            // If `from` is beyond the end, the read fails with the right error.
-            last => print_entries(&reader, from, last.unwrap_or(from).max(from)).await,
-        };
-        if end.may_be_incomplete {
-            let Self { id, .. } = self;
-            let advice = ledger_recovery_advice(id.get());
-            note(format_args!("warning: ledger {id} may have further confirmed entries: {advice}"));
-        }
-        printed
-    }
-}
-
-async fn print_entries(
-    reader: &LedgerReader,
-    from: EntryId,
-    to: EntryId,
-) -> Result<(), CommandError> {
-    let mut entries = reader.read(from..=to);
-    let mut stdout = BufWriter::new(io::stdout().lock());
-    while let Some(entry) = entries.try_next().await? {
-        stdout.write_all(&entry.payload())?;
-    }
-    Ok(stdout.flush()?)
-}
-
-async fn tail(client: &Client, id: LedgerId, from: EntryId) -> Result<(), CommandError> {
-    let reader = client.open_ledger(id).await?;
-    let mut entries = Box::pin(reader.tail(from));
-    let mut stdout = BufWriter::new(io::stdout().lock());
-    while let Some(entry) = next_or_flush(&mut entries, &mut stdout).await? {
-        stdout.write_all(&entry?.payload())?;
-    }
-    Ok(stdout.flush()?)
 }
