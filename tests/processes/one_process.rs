@@ -55,6 +55,31 @@ fn client_file(home: &Path) -> PathBuf {
 }
 
 #[test]
+fn the_suggested_commands_write_and_read_a_ledger_and_then_a_log() {
+    let home = TempDir::new().unwrap();
+    let mut cluster = Process::start(home.path(), None, &["start", "cluster"]);
+    let mut script = "set -eo pipefail\n".to_owned();
+    loop {
+        let line = String::from_utf8(cluster.next_line().unwrap()).unwrap();
+        if line.starts_with("ready") {
+            break;
+        }
+        if line.starts_with("  ") {
+            script += &line;
+        }
+    }
+
+    let output = Process::start_by(&script, home.path(), None, &[]).wait().expect_success();
+    let output = String::from_utf8(output).unwrap();
+    let last_numbers = "99998\n99999\n100000\n";
+    assert!(output.starts_with("ledger 0"), "{output}");
+    assert!(output.contains(&format!("{last_numbers}log numbers")), "{output}");
+    assert!(output.ends_with(last_numbers), "{output}");
+    cluster.signal(Signal::Interrupt);
+    cluster.wait().expect_success();
+}
+
+#[test]
 fn the_demo_draws_both_fragments() {
     let home = TempDir::new().unwrap();
     let output = Process::start(home.path(), None, &["demo"]).wait().expect_success();

@@ -168,8 +168,10 @@ fn print_usage(
 
     print_line(format_args!(
         "A cluster of {} and {} bookies is running in {}.\n{}Use it from another terminal:\n\n  \
-         export INKFAST_CONFIG={config}\n  seq 100000 | {inkfast} log write numbers\n  \
-         {inkfast} log list\n  {inkfast} log read numbers | tail\n\n\
+         export INKFAST_CONFIG={config}\n  id=$(seq 100000 | {inkfast} ledger write | cut -d' ' -f2)\n  \
+         {inkfast} ledger show $id\n  {inkfast} ledger read $id --last 3\n\n\
+         A log is a named chain of ledgers:\n\n  \
+         seq 100000 | {inkfast} log write numbers\n  {inkfast} log read numbers --last 3\n\n\
          Web console: http://{http}\n",
         members,
         bookies.len(),
