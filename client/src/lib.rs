@@ -28,8 +28,17 @@
 //! # }
 //! ```
 //!
-//! [`Client::recover_ledger`] fences a crashed writer and closes its ledger. After a failed append, a ledger's writer
-//! can only be closed, and the entry may or may not be in the ledger: a recovery decides that.
+//! When a writer has crashed, or appears to have, another client calls [`Client::recover_ledger`], which fences the
+//! writer and closes the ledger.
+//!
+//! ## Guarantees of ledgers
+//! - A confirmed entry is durable on an ack quorum of bookies, and so is every earlier entry.
+//! - All readers see the same entries with the same ids, and only confirmed entries.
+//! - A ledger has only one writer. A recovery keeps every entry that was confirmed to it, and no entry beyond the
+//!   recovered end is ever confirmed.
+//! - The end of a closed ledger never changes, and concurrent recoveries find the same end.
+//! - **The entry of a failed append may or may not be in the ledger, even if the error is [`Error::Fenced`].** The
+//!   writer accepts no more entries, and a recovery decides the outcome.
 //!
 //! # Logs
 //! A *log* is a named chain of ledgers. It is one sequence of records, with one writer at a time.
@@ -69,19 +78,19 @@
 //! fenced on the bookies, so it cannot add records even if it was only slow.
 //! The [`replicated_service`] module has a service that is built on this.
 //!
-//! ## Guarantees
+//! ## Guarantees of logs
 //! - A confirmed record is durable on an ack quorum of bookies, and so is every earlier record.
 //! - All readers see the same records at the same positions, and only confirmed records.
 //! - A confirmed record survives any takeover, until it is trimmed.
 //! - At most one writer at a time can add records to a log.
-//! - A failed append reports the outcome of its record: either the record is not in the log and never will be
-//!   ([`Error::Fenced`]), or the outcome is unknown and can be [looked up](Log::outcome) ([`Error::Unknown`]).
+//! - Unlike a ledger, a log reports the outcome of a failed append: either the record is not in the log and never will
+//!   be ([`Error::Fenced`]), or the outcome is unknown and can be [looked up](Log::outcome) ([`Error::Unknown`]).
 //!
 //! # Server failures
 //! A writer replaces a bookie that crashes, hangs, refuses writes or is too slow, or resumes using it when it
 //! responds again. Meanwhile the writer continues with an ack quorum. Readers find the new replicas
-//! automatically. A metastore outage blocks only the operations that need the metastore, such as opening,
-//! taking over, trimming or deleting a log, starting a segment, and replacing a bookie. [`Deadlines`] sets the
+//! automatically. A metastore outage blocks only the operations that need the metastore, such as creating,
+//! opening or recovering a ledger, taking over or trimming a log, and replacing a bookie. [`Deadlines`] sets the
 //! timeouts, and [`Budgets`] the memory limits.
 //!
 //! # Metrics and tracing
@@ -106,7 +115,7 @@
 //!
 //! | Error | What to do |
 //! |---|---|
-//! | [`Fenced`](Error::Fenced) | Stop: another client has taken over. |
+//! | [`Fenced`](Error::Fenced) | Stop: another client has recovered the ledger, or taken over the log. |
 //! | [`Unknown`](Error::Unknown) | Take over, and ask [`Log::outcome`]. Append the record again only if it is not in the log. |
 //! | [`TimedOut`](Error::TimedOut) | Retry. The first call may have taken effect, so a conditional call can then fail. |
 //! | [`NotEnoughBookies`](Error::NotEnoughBookies), [`NotRecovered`](Error::NotRecovered), [`Unreadable`](Error::Unreadable) | Retry when the bookies named in the error are reachable. |
@@ -152,7 +161,7 @@
 //!   receives all changes of the kinds of keys that it watches, over one watch per kind, and filters them itself.
 //!
 //! # Limitations
-//! There are no transactions, and there is no ordering across logs.
+//! There are no transactions, and there is no ordering across ledgers or logs.
 
 pub use self::metrics::LATENCY_BUCKETS;
 pub use bytes::Bytes;
