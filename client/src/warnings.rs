@@ -32,6 +32,8 @@ pub(crate) enum Cause {
     Refusal(BookieId, Discriminant<Refusal>),
     /// A ledger that may have confirmed entries beyond the end that readers see.
     Incomplete(LedgerId),
+    /// A ledger that approaches its limit of fragments.
+    ManyFragments(LedgerId),
     /// A setting of the application that is not used as it is.
     Setting,
     /// A striped ledger has all bookies.

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use inkfast::{
-    BookieId, Client, CreateOptions, EntryId, Error, LedgerState, LedgerWriter, Replication,
+    BookieId, Client, CreateOptions, EntryId, Error, Fragment, LedgerState, LedgerWriter,
+    Replication,
 };
+use inkfast_protocol::writer::CasOutcome;
 use inkfast_testing::Cluster;
 use tokio::time::timeout;
 
+use crate::events::Warnings;
 use crate::{TIMEOUT, payloads, start};
 
 const WRITERS: usize = 1000;
@@ -148,5 +151,36 @@ async fn a_thousand_writers_of_one_client_survive_the_loss_of_a_bookie() {
         let reader = client.open_ledger(ledger).await.unwrap();
         assert_eq!(payloads(&reader).await, ["before", "after"]);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_writer_warns_at_half_the_limit_of_fragments() {
+    let warnings = Warnings::start();
+    let (mut cluster, client) = start(3).await;
+    let writer = client.create_ledger(options(Replication::new(1, 1, 1).unwrap())).await.unwrap();
+    writer.append_all(vec!["x"; 5000]).await.unwrap();
+    writer.flush().await.unwrap();
+    replace(&mut cluster, writer.status().bookies[0], &client, &writer).await;
+    assert_eq!(warnings.take("many fragments"), [""; 0]);
+
+    // Splitting the first fragment gives the ledger 4,999, without that many failures.
+    let admin = Client::connect(cluster.admin_config()).await.unwrap();
+    let mut known = admin.catalog().ledger(writer.id()).await.unwrap();
+    let mut split = known.value.clone();
+    let ensemble = split.fragments[0].ensemble.clone();
+    let pieces = (0..4998).map(|entry| Fragment {
+        first: EntryId::new(entry),
+        length_before: entry,
+        ensemble: ensemble.clone(),
+    });
+    split.fragments = pieces.chain([known.value.last_fragment().clone()]).collect();
+    let version = known.version;
+    let outcome = admin.catalog().replace(&mut known, version, split).await.unwrap();
+    assert!(matches!(outcome, CasOutcome::Won(_)));
+
+    replace(&mut cluster, writer.status().bookies[0], &client, &writer).await;
+    let [warning] = &warnings.take("many fragments")[..] else { panic!("not one warning") };
+    assert!(warning.contains("fragments=5000 limit=10000"), "{warning}");
     cluster.stop().await;
 }

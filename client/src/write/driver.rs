@@ -348,6 +348,7 @@ impl WriterDriver {
                 WriterAction::ChooseBookies => self.choose_soon(),
                 WriterAction::ReadMetadata => self.request(MetadataRequest::Read),
                 WriterAction::Cas { version, metadata } => {
+                    self.warn_of_many_fragments(&metadata);
                     // The same request marks the replicas that may be missing entries.
                     let incomplete = self.writer.incomplete_bookies();
                     self.request(MetadataRequest::Cas(version, Box::new(metadata), incomplete));
@@ -544,6 +545,7 @@ impl Drop for WriterDriver {
 
 mod append;
 mod denials;
+mod fragments;
 pub(super) mod group;
 mod next_ledger;
 mod sessions;
