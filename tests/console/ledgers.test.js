@@ -48,6 +48,22 @@ test('ledgers are listed newest first, filtered and found', async () => {
   assert.equal(new URL(page.url()).hash, '#ledgers&only=plain&find=bill');
 });
 
+test('the front page lists the plain ledgers before the logs', async () => {
+  page = await open(browser, cluster.url);
+  const rows = page.getByRole('region', {name: 'Plain ledgers'}).locator('tbody tr');
+  await rows.filter({hasText: 'billing'}).waitFor();
+  assert.deepEqual(await rows.getByRole('link').allInnerTexts(), ['1', '0']);
+  assert.deepEqual((await page.locator('.columns h2').allTextContents()).slice(0, 2), ['Newest plain ledgers', 'Busiest logs']);
+  await page.getByRole('link', {name: 'All 3 ledgers'}).click();
+  await lists([2, 1, 0]);
+});
+
+test('the front page of a cluster with only plain ledgers does not ask for a log', async () => {
+  await openChanged('', '/overview', ({totals}) => Object.assign(totals, {logs: 0, busiest_logs: []}));
+  await page.getByRole('region', {name: 'Plain ledgers'}).waitFor();
+  assert.equal(await page.getByText('Busiest logs').count(), 0);
+});
+
 test('the front page leads to an abandoned ledger and its remedy', async () => {
   page = await open(browser, cluster.url);
   await page.getByRole('link', {name: '1 abandoned ledger'}).click();

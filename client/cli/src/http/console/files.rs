@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = embed![
     "format.js",
     "json.js",
     "ledger-page.js",
+    "ledger-table.js",
     "ledgers-page.js",
     "links.js",
     "log-page.js",

@@ -3,7 +3,7 @@
 import {read} from './api.js';
 import {html, update} from './dom.js';
 import {bytes, dateTime, UNKNOWN, whole} from './format.js';
-import {ledgerTags, quorums} from './ledgers-page.js';
+import {ledgerTags, quorums} from './ledger-table.js';
 import {logLink} from './links.js';
 import {fragmentCard} from './stripes.js';
 import {card, facts, figures, note, notice, table, tag} from './widgets.js';

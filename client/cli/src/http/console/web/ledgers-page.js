@@ -1,10 +1,11 @@
 // The list of all ledgers. The daemon filters and pages it.
-/** @import {LedgerRow, Page} from './types' */
+/** @import {Page} from './types' */
 import {read} from './api.js';
 import {html, update} from './dom.js';
-import {bytes, counted, DOT, whole} from './format.js';
-import {changed, ledgerLink, logLink, numberInRoute, route} from './links.js';
-import {button, buttonGroup, note, pager, table, tag} from './widgets.js';
+import {counted, DOT} from './format.js';
+import {ledgerTable} from './ledger-table.js';
+import {changed, numberInRoute, route} from './links.js';
+import {button, buttonGroup, note, pager} from './widgets.js';
 
 /** @type {{label: string, only: string | null, meaning: string}[]} */
 const FILTERS = [
@@ -52,26 +53,3 @@ export function ledgersPage() {
 }
 
 const recoveryAdvice = () => html('span', {}, ' To recover them, run ', html('code', {}, 'inkfast ledger recover --abandoned'), '.');
-
-/** @param {LedgerRow[]} ledgers */
-const ledgerTable = (ledgers) => table('Ledgers', [
-  {head: 'Ledger', cell: (it) => ledgerLink(it.ledger)},
-  {head: 'State', cell: (it) => [it.state, ...ledgerTags(it)]},
-  {head: 'Log', kind: 'name', cell: (it) => it.log !== null && logLink(it.log)},
-  {head: 'Namespace', kind: 'wide clipped', cell: (it) => it.namespace},
-  {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
-  {head: html('abbr', {title: 'Ensemble / write quorum / ack quorum'}, 'Quorums'), kind: 'wide quiet', cell: quorums},
-  {head: 'Entries', kind: 'wide number', cell: (it) => whole(it.entries)},
-  {head: 'Size', kind: 'wide number', cell: (it) => bytes(it.bytes)},
-], ledgers);
-
-/** @param {Pick<LedgerRow, 'ensemble' | 'write_quorum' | 'ack_quorum'>} ledger */
-export const quorums = (ledger) => `${ledger.ensemble}/${ledger.write_quorum}/${ledger.ack_quorum}`;
-
-/** @param {Pick<LedgerRow, 'writer' | 'unwritable' | 'under_replicated' | 'misplaced'>} ledger */
-export const ledgerTags = (ledger) => [
-  ledger.writer === 'none' && tag('warn', 'abandoned'),
-  ledger.unwritable && tag('bad', 'unwritable'),
-  ledger.under_replicated && tag('bad', 'under-replicated'),
-  ledger.misplaced && tag('warn', 'misplaced'),
-];

@@ -1,10 +1,13 @@
-// The front page: open ledgers that need attention, charts, running tasks, racks, the busiest logs, recent events and backups.
+// The front page: open ledgers that need attention, charts, running tasks, racks, the newest ledgers, the busiest logs,
+// recent events and backups.
 /** @import {ChartOptions} from './chart.js' */
-/** @import {Overview, Page} from './types' */
+/** @import {LedgerRow, Overview, Page, Totals} from './types' */
+import {read} from './api.js';
 import {chartRow, latencyChart} from './charts.js';
 import {html, update} from './dom.js';
 import {eventList} from './events.js';
 import {byteRate, bytes, counted, duration, short} from './format.js';
+import {plainLedgerTable} from './ledger-table.js';
 import {ABANDONED_LEDGERS, link, route, UNWRITABLE_LEDGERS} from './links.js';
 import {logTable} from './log-table.js';
 import {racks} from './racks.js';
@@ -19,13 +22,20 @@ const CHARTS = [
   {title: 'Under-replicated', format: bytes, isBytes: true, lines: [{series: 'under_replicated_bytes', color: 'alert', keepsPeaks: true}]},
 ];
 
+/** How many ledgers the page lists. */
+const LEDGERS_MAX = 5;
+
 /** @returns {Page} */
 export function overviewPage() {
   const charts = chartRow('Activity', CHARTS, null);
-  const [tasks, picture, lists] = [html('div', {class: 'tasks'}), html('section'), html('div', {class: 'columns'})];
+  const [tasks, picture] = [html('div', {class: 'tasks'}), html('section')];
+  const [contents, history] = [html('div', {class: 'stack'}), html('div', {class: 'stack'})];
+  const lists = html('div', {class: 'columns'}, contents, history);
   const notices = html('div', {class: 'stack'});
   /** @type {string | null} The member that the page has scrolled to. */
   let shownMember = null;
+  /** @type {{check: string, ledgers: LedgerRow[]} | null} The plain ledgers change only with a new check of the cluster. */
+  let newest = null;
   return {
     title: 'Cluster',
     element: html('div', {class: 'stack'}, html('h1', {class: 'unseen'}, 'Cluster'), notices, charts.element, tasks, picture, lists),
@@ -33,17 +43,35 @@ export function overviewPage() {
       const {totals, bookies} = overview;
       update(tasks, ...overview.tasks.map((task) => progress(task, bookies)));
       update(picture, ...racks(overview));
-      update(lists,
-        totals && card('Busiest logs', totals.logs > 0 && link('#logs', totals.logs > 1 ? `All ${counted(totals.logs, 'log')}` : 'All logs'),
-          totals.logs > 0 ? logTable(totals.busiest_logs, null) : note('No logs yet. Create one with ', html('code', {}, 'inkfast log write NAME'), '.')),
-        card('Recent events', 'UTC', eventList(overview.events)),
-        overview.backups && backupCard(overview.backups));
+      update(history, card('Recent events', 'UTC', eventList(overview.events)), overview.backups && backupCard(overview.backups));
       if (route().get('member') !== shownMember) picture.querySelector('[aria-current]')?.scrollIntoView({block: 'center'});
       shownMember = route().get('member');
       await charts.refresh(overview, signal);
       update(notices, ...openLedgerNotices(overview));
+
+      const check = `${overview.surveyed_at_ms} ${overview.checked_at_ms}`;
+      if (totals && newest?.check !== check) newest = {check, ledgers: (await read('ledgers', {only: 'plain'}, signal)).ledgers};
+      update(contents, totals && newest && ledgerCard(totals, newest.ledgers), totals && logCard(totals));
     },
   };
+}
+
+/**
+ * @param {Totals} totals
+ * @param {LedgerRow[]} plainLedgers The newest first.
+ */
+function ledgerCard({ledgers: count}, plainLedgers) {
+  const all = count > 0 && link('#ledgers', count > 1 ? `All ${counted(count, 'ledger')}` : 'All ledgers');
+  const none = note(count > 0 ? 'All ledgers are segments of logs.' : 'No ledgers yet.',
+    ' Create a plain ledger with ', html('code', {}, 'inkfast ledger write'), '.');
+  return card('Newest plain ledgers', all, plainLedgers.length > 0 ? plainLedgerTable(plainLedgers.slice(0, LEDGERS_MAX)) : none);
+}
+
+/** @param {Totals} totals */
+function logCard({logs, ledgers, busiest_logs: busiest}) {
+  if (logs > 0) return card('Busiest logs', link('#logs', logs > 1 ? `All ${counted(logs, 'log')}` : 'All logs'), logTable(busiest, null));
+  // A cluster that has only plain ledgers needs no advice about logs.
+  return ledgers === 0 && card('Busiest logs', null, note('No logs yet. Create one with ', html('code', {}, 'inkfast log write NAME'), '.'));
 }
 
 /** @param {Overview} overview */
