@@ -105,7 +105,7 @@ test('of 1,000 fragments, a page is drawn', async () => {
   await page.getByText('entries 0 to 999,999', {exact: true}).waitFor();
 });
 
-test('a problem leads to a plain ledger, whose stripes show the replaced bookie', async (context) => {
+test('an event and a problem lead to a plain ledger, whose stripes show the replaced bookie', async (context) => {
   // The ledger is written to the first five bookies, so the sixth is the spare.
   page = await open(browser, cluster.url);
   cluster.control('stop 5');
@@ -120,12 +120,16 @@ test('a problem leads to a plain ledger, whose stripes show the replaced bookie'
   await page.goto(`${cluster.url}/#`);
   cluster.control('start 5');
   await page.getByText('Bookies: 6 of 6 writable').waitFor();
+  await page.getByRole('region', {name: 'Plain ledgers'}).getByRole('link', {name: '3', exact: true}).waitFor();
   cluster.control('stop 0');
   await page.locator('.daemon .tag:text-is("down")').waitFor();
   writer.stdin.write('entry\n'.repeat(7));
+  const event = page.locator('.events li', {hasText: 'Ledger 3 changed its ensemble'});
+  await event.waitFor();
+  const eventLinks = await event.getByRole('link').evaluateAll((links) => links.map((link) => link.getAttribute('href')));
 
   await page.locator('#problems').getByRole('link', {name: /under-replicated ledger/}).first().click();
-  await page.getByRole('link', {name: '3', exact: true}).click();
+  await page.getByRole('region', {name: 'Ledgers', exact: true}).getByRole('link', {name: '3', exact: true}).click();
   await page.getByRole('region', {name: 'Fragment 2'}).waitFor();
   writer.stdin.end();
   await page.getByText('entries 0 to 13').waitFor();
@@ -134,6 +138,7 @@ test('a problem leads to a plain ledger, whose stripes show the replaced bookie'
   const bookieWith = (name, text) => page.getByRole('region', {name}).locator('th', {hasText: text}).locator('a').getAttribute('href');
   assert.equal(await bookieWith('Fragment 1', 'down'), `#bookie=${fragments[0].bookies[place]}`);
   assert.equal(await bookieWith('Fragment 2', 'replaces'), `#bookie=${fragments[1].bookies[place]}`);
+  assert.deepEqual(eventLinks, ['#ledger=3', ...fragments.map(({bookies}) => `#bookie=${bookies[place]}`)]);
 
   // The pattern continues across fragments, because it depends on the id of the entry alone.
   const [first, second] = [await drawing('Fragment 1'), await drawing('Fragment 2')];

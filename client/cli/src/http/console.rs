@@ -19,7 +19,8 @@
 //! * **The rack** of an unreachable member is the one that it last reported to this daemon, or else that of the bookies
 //!   on its host.
 //! * **Takeovers** are derived from the retained segments, so trimming removes them.
-//! * **Events** are differences between two samples, so a shorter outage is missed.
+//! * **Events** are differences between two samples, so a shorter outage is missed. So is the ensemble change of a
+//!   ledger that is not open in both. A sample adds at most five takeovers and five ensemble changes.
 //!
 //! # States
 //! * `unavailable`: all bookies of one of the log's segments are down, so it can be neither read nor repaired.

@@ -1,7 +1,8 @@
 //! Recent changes in the cluster, found by comparing consecutive checks.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
+use inkfast::BookieId;
 use inkfast_control::bookies::Bookie;
 use inkfast_control::cluster_scan::ClusterScan;
 use inkfast_control::health::{Health, Member};
@@ -13,6 +14,8 @@ use crate::views::bookie::BookieView;
 const EVENTS_MAX: usize = 50;
 /// How many takeovers of one scan are kept, so that they do not displace all other events.
 const TAKEOVERS_MAX: usize = 5;
+/// The same for ensemble changes. The failure of one bookie can cause thousands.
+const ENSEMBLE_CHANGES_MAX: usize = 5;
 
 /// The newest first.
 #[derive(Default, Serialize)]
@@ -46,6 +49,12 @@ enum Change {
         log: String,
         epoch: u64,
     },
+    /// The writer of a ledger has replaced the `removed` bookies with the `added` ones.
+    EnsembleChange {
+        ledger: u64,
+        removed: Vec<NamedBookie>,
+        added: Vec<NamedBookie>,
+    },
     /// Checks have begun to fail, or succeed again.
     Availability {
         available: bool,
@@ -57,6 +66,12 @@ enum Change {
     Recovered,
     /// No ledger is under-replicated any more.
     Repaired,
+}
+
+#[derive(Serialize)]
+struct NamedBookie {
+    id: String,
+    name: String,
 }
 
 impl Events {
@@ -73,6 +88,7 @@ impl Events {
             .map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch })
             .take(TAKEOVERS_MAX)
             .collect();
+        changes.extend(ensemble_changes(previous, scan));
         if !previous.health.under_replicated.is_empty() && scan.health.under_replicated.is_empty() {
             changes.push(Change::Repaired);
         }
@@ -99,6 +115,33 @@ impl Events {
         }
         self.0.truncate(EVENTS_MAX);
     }
+}
+
+/// Returns a change for each of the newest open ledgers that are written to other bookies than before.
+fn ensemble_changes(previous: &ClusterScan, scan: &ClusterScan) -> Vec<Change> {
+    let named = |&id: &BookieId| NamedBookie {
+        id: id.to_string(),
+        name: scan.health.bookies.get(id).map_or_else(|| id.to_string(), Bookie::name),
+    };
+    let mut changes = Vec::new();
+    for ledger in scan.ledgers.iter().rev().filter(|ledger| ledger.is_open()) {
+        let Some(earlier) = previous.ledgers.get(ledger.id()) else { continue };
+        // Only a recovery of the metastore opens a ledger again, and that is no ensemble change.
+        if !earlier.is_open() || earlier.current_bookies().eq(ledger.current_bookies()) {
+            continue;
+        }
+        let before = BTreeSet::from_iter(earlier.current_bookies());
+        let now = BTreeSet::from_iter(ledger.current_bookies());
+        changes.push(Change::EnsembleChange {
+            ledger: ledger.id().get(),
+            removed: before.difference(&now).map(named).collect(),
+            added: now.difference(&before).map(named).collect(),
+        });
+        if changes.len() == ENSEMBLE_CHANGES_MAX {
+            break;
+        }
+    }
+    changes
 }
 
 /// Returns a change for each bookie that is new, or has another state than before.

@@ -1,8 +1,8 @@
 // The list of recent changes in the cluster.
-/** @import {Child, ClusterEvent, Tone} from './types' */
+/** @import {Child, ClusterEvent, NamedBookie, Tone} from './types' */
 import {html} from './dom.js';
 import {clock, dateTime} from './format.js';
-import {bookieAddress, link, logLink, memberAddress} from './links.js';
+import {bookieAddress, ledgerLink, link, logLink, memberAddress} from './links.js';
 import {note} from './widgets.js';
 
 /** @param {ClusterEvent[]} events */
@@ -30,9 +30,18 @@ function describe(event) {
     case 'election':
       return ['info', 'Metastore member ', link(memberAddress(event.address), event.address), ` leads in term ${event.term}`];
     case 'takeover': return ['info', 'A new writer took over ', logLink(event.log), ` in epoch ${event.epoch}`];
+    case 'ensemble_change':
+      return ['info', 'Ledger ', ledgerLink(event.ledger), ' changed its ensemble, and replaced ', ...bookieLinks(event.removed),
+        ' with ', ...bookieLinks(event.added)];
     case 'availability': return event.available ? ['good', 'The metastore is available again'] : ['bad', 'The metastore is unavailable'];
     case 'rebalance': return ['info', `A rebalance has ${event.running ? 'begun' : 'ended'}`];
     case 'recovered': return ['warn', 'The metastore was recovered or restored'];
     case 'repaired': return ['good', 'All ledgers are fully replicated'];
   }
 }
+
+/**
+ * @param {NamedBookie[]} bookies
+ * @returns {Child[]}
+ */
+const bookieLinks = (bookies) => bookies.flatMap(({id, name}, index) => [index > 0 && ', ', link(bookieAddress(id), name)]);

@@ -92,12 +92,18 @@ export interface Task {
   waits: {for_source: number; for_spare: number; for_delay: number; delay_ms: number};
 }
 
+export interface NamedBookie {
+  id: string;
+  name: string;
+}
+
 export type ClusterEvent = {time_ms: number} & (
   | {kind: 'availability'; available: boolean}
   | {kind: 'bookie'; id: string; name: string; state: string}
   | {kind: 'member'; address: string; reachable: boolean}
   | {kind: 'election'; address: string; term: number}
   | {kind: 'takeover'; log: string; epoch: number}
+  | {kind: 'ensemble_change'; ledger: number; removed: NamedBookie[]; added: NamedBookie[]}
   | {kind: 'rebalance'; running: boolean}
   | {kind: 'recovered'}
   | {kind: 'repaired'}
