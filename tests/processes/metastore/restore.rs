@@ -121,9 +121,8 @@ fn a_restore_is_refused_while_the_metastore_runs_or_too_many_bookies_are_down() 
     assert!(String::from_utf8(report).unwrap().contains("possible gap (1): orders"));
 }
 
-/// Their readers get no error, so only this list tells the operator.
 #[test]
-fn a_recovery_names_every_ledger_that_may_lose_entries() {
+fn the_operator_and_the_readers_learn_of_every_ledger_that_may_lose_entries() {
     let mut cluster = Cluster::start(3);
     let ids = Vec::from_iter((0..21).map(|id| id.to_string()));
     for _ in &ids {
@@ -138,6 +137,14 @@ fn a_recovery_names_every_ledger_that_may_lose_entries() {
     let report = String::from_utf8(report).unwrap();
     let list = format!("may lose confirmed entries (21): {}\n", ids.join(", "));
     assert!(report.contains(&list), "{report}");
+
+    cluster.metastore.restart();
+    let shown = cluster.cli.show("0");
+    assert!(shown.contains("force-closed by restore; entries may be lost"), "{shown}");
+    for command in ["read", "tail"] {
+        let read = cluster.cli.run(&["ledger", command, "0"]);
+        assert!(read.status == Some(0) && read.stderr.contains("0 was force-closed"), "{read}");
+    }
 }
 
 #[test]

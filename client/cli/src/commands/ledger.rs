@@ -31,7 +31,7 @@ pub(crate) enum LedgerCommand {
     ///
     /// Does not affect the writer. If part of the range is unconfirmed or beyond the end of the
     /// ledger, the command fails and prints nothing. If the writer has crashed, its last entries may be missing until
-    /// the ledger is recovered: then the command warns.
+    /// the ledger is recovered: then the command warns. It also warns at the end of a ledger that was force-closed.
     Read(read::ReadArgs),
     /// Prints the entries of a ledger as they are confirmed, until the ledger is closed
     Tail(read::TailArgs),

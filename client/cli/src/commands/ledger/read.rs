@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, StdoutLock, Write as _};
 
 use inkfast::{Client, Entry, EntryId, Error, Items, LedgerId, LedgerReader};
+use inkfast_text::shell::CommandLine;
 
 use crate::commands::records::{check_range, next_or_flush};
 use crate::error::CommandError;
@@ -57,7 +58,12 @@ impl ReadArgs {
         let mut printer = Printer::new(json);
         let from = EntryId::new(from);
         if let Some(to) = self.to {
-            return printer.print_all(reader.read(from..=EntryId::new(to))).await;
+            let to = EntryId::new(to);
+            printer.print_all(reader.read(from..=to)).await?;
+            if reader.metadata().entry_count() == Some(to.next().get()) {
+                warn_of_forced_end(&reader);
+            }
+            return Ok(());
         }
 
         let end = reader.last_to_read().await?;
@@ -75,6 +81,7 @@ impl ReadArgs {
             let advice = ledger_recovery_advice(id.get());
             note(format_args!("warning: ledger {id} may have further confirmed entries: {advice}"));
         }
+        warn_of_forced_end(&reader);
         printed
     }
 }
@@ -89,7 +96,9 @@ impl TailArgs {
             from = EntryId::after(reader.last_to_read().await?.last);
             printer.print_last(&reader, from, count).await?;
         }
-        printer.print_all(reader.tail(from)).await
+        printer.print_all(reader.tail(from)).await?;
+        warn_of_forced_end(&reader);
+        Ok(())
     }
 }
 
@@ -135,6 +144,17 @@ impl Printer {
         }
         serde_json::to_writer(&mut self.output, &EntryView::new(entry.header(), &payload))?;
         self.output.write_all(b"\n")
+    }
+}
+
+/// Warns if the ledger was force-closed. Call this after a read to its end.
+fn warn_of_forced_end(reader: &LedgerReader) {
+    if reader.metadata().forced_end.is_some() {
+        let id = reader.id();
+        let command = CommandLine::new("ledger show").arg(id);
+        note(format_args!(
+            "warning: ledger {id} was force-closed, and may have lost confirmed entries at its end: see `{command}`"
+        ));
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn print_prepared(
     print_list("ledgers whose deletion was completed", &report.deleted_ledgers)?;
     print_list("ledgers that no bookie stores any more", &report.vanished_ledgers)?;
     print_list("logs with a possible gap", &report.gaps)?;
-    // The readers of these ledgers get no error, so the operator needs all of them.
+    // The readers of these ledgers get only a warning, so the operator needs all of them.
     print_up_to(usize::MAX, "ledgers that may lose confirmed entries", &report.uncertain_ledgers)?;
     print_list(
         "ledgers that cannot be rebuilt, because all their original bookies are lost",
