@@ -67,7 +67,7 @@ pub(crate) enum BookieCommand {
     /// reads. The drain continues if you interrupt this command; run it again to see the progress.
     /// A host stands for all bookies on it.
     ///
-    /// If takeovers need a bookie that is down, the command waits for a spare bookie. If you interrupt that wait, the
+    /// If ledgers or logs need a bookie that is down, the command waits for a spare bookie. If you interrupt that wait, the
     /// ledgers still move once there is a spare, unless the bookie has returned by then.
     ///
     /// The command first checks the cluster as it would be without the bookie. It always fails if no other bookie is
@@ -75,17 +75,17 @@ pub(crate) enum BookieCommand {
     /// terminal, some of them are only warnings. With `guard_scripts = true` in the configuration, a script is checked
     /// like a terminal.
     ///
-    /// If a log could not be taken over, or new logs could not be created, it refuses at a terminal. It only warns in a
-    /// script, or if the bookie is down. If --survive-rack-loss needs the bookie's rack for that, it refuses in all
-    /// cases.
+    /// If an open ledger would lose its ack quorum, another ledger like it or a new log could not be created, or a log
+    /// could not be taken over, it refuses at a terminal. It only warns in a script, or if the bookie is down. If a log
+    /// with --survive-rack-loss needs the bookie's rack, it refuses in all cases.
     ///
     /// If ledgers would violate --survive-rack-loss or --group, it refuses, also in a script.
     ///
     /// If ledgers would violate --strict-racks, it refuses at a terminal, and warns in a script.
     ///
-    /// If ledgers would only be spread over fewer racks, it warns.
+    /// If ledgers would only be spread over fewer racks, or have no bookie to move to, it warns.
     ///
-    /// `decommission` makes the same checks. `read-only` checks only takeovers and new logs, and never refuses in a
+    /// `decommission` makes the same checks. `read-only` checks only open ledgers and logs, and never refuses in a
     /// script or for a bookie that is down.
     Drain(LeavingArgs),
     /// Cancels a drain, so that the bookie accepts writes again

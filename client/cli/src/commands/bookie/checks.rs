@@ -3,8 +3,8 @@
 //! A check fails if the [guards](crate::guards) apply, and only warns otherwise, because scripts for release 0.1.1 cannot
 //! pass `--force`. The exceptions are the rules that those scripts do not know.
 //!
-//! A *withdrawal* describes the harm if a bookie stops accepting writes: `blocked` names the logs that could not be
-//! taken over, and `misplaced` the ledgers that would be placed worse.
+//! A *withdrawal* describes the harm if a bookie stops accepting writes: `blocked` names the ledgers and logs whose
+//! writers could not continue, and `misplaced` the ledgers that would be placed worse.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,6 +14,7 @@ use inkfast::BookieId;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::roster::RosterEntry;
 use inkfast_control::roster::RosterWatch;
+use inkfast_control::text::ADD_SPARE;
 use inkfast_control::withdrawal::Withdrawal;
 use tokio::time::timeout;
 
@@ -26,12 +27,11 @@ use crate::output::note;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a drain waits for a change of the roster, before it checks again whether its ledgers were deleted.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-const ADVICE: &str = "start another bookie with the same rack and group";
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Force {
-    /// Proceeds even if logs could not be created or taken over without the bookie, or if a drain would violate the
-    /// placement rule of a ledger. If standard input is not a terminal, the command proceeds anyway, with a warning,
+    /// Proceeds even if open ledgers or logs need the bookie, or if a drain would violate the placement rule of a ledger.
+    /// If standard input is not a terminal, the command proceeds anyway, with a warning,
     /// unless the configuration has `guard_scripts = true`, or a drain would violate --survive-rack-loss or --group
     #[arg(long)]
     force: bool,
@@ -43,12 +43,14 @@ impl Force {
         if let Some(harm) = harm
             && !self.force
         {
-            return Err(CommandError::Failed(format!("{harm}: {ADVICE} first, or pass --force")));
+            return Err(CommandError::Failed(format!(
+                "{harm}: {ADD_SPARE} first, or pass --force"
+            )));
         }
         Ok(())
     }
 
-    /// Fails if a drain would block takeovers or misplace ledgers, in the cases that `bookie drain --help` lists.
+    /// Fails if a drain would block writers or misplace ledgers, in the cases that `bookie drain --help` lists.
     fn refuse_drain(
         self,
         withdrawal: &Withdrawal,
@@ -57,8 +59,8 @@ impl Force {
     ) -> Result<(), CommandError> {
         // A bookie that `--survive-rack-loss` needs is always protected, and any other only while it is up and the
         // guards apply.
-        let protects_takeovers = withdrawal.is_needed_for_its_rack || (!is_down && guards.apply());
-        if protects_takeovers {
+        let protects_writers = withdrawal.is_needed_for_its_rack || (!is_down && guards.apply());
+        if protects_writers {
             self.refuse(withdrawal.blocked.as_deref())?;
         }
 
@@ -72,7 +74,7 @@ impl Force {
     }
 }
 
-/// Checks that logs can be created and taken over without the bookie. A bookie that is down only gets a warning.
+/// Checks that the writers of ledgers and logs can do without the bookie. A bookie that is down only gets a warning.
 pub(super) async fn check_read_only(
     catalog: &Catalog,
     bookie: BookieId,
@@ -94,9 +96,9 @@ pub(super) async fn check_read_only(
     Ok(())
 }
 
-/// Checks the takeovers like [`check_read_only`], and the placement of the ledgers, for bookies that are drained together.
+/// Checks the writers like [`check_read_only`], and the placement of the ledgers, for bookies that are drained together.
 ///
-/// A new segment keeps a place for a bookie that is down, but not for one that is drained. So if takeovers need such a
+/// A new ledger keeps a place for a bookie that is down, but not for one that is drained. So if writers need such a
 /// bookie, an early drain could only do harm, and this function waits until the replicas have a target. It stores the
 /// request meanwhile, so that the ledgers move even if the command is interrupted.
 pub(super) async fn check_drain(
@@ -124,7 +126,7 @@ pub(super) async fn check_drain(
 
         let mut warnings = Vec::new();
         let mut down = BTreeSet::new();
-        let mut blocks_takeovers = false;
+        let mut blocks_writers = false;
         let mut has_no_target = false;
         for (index, &bookie) in bookies.iter().enumerate() {
             if requested.contains(&bookie) && was_stopped(catalog, bookie).await? {
@@ -139,7 +141,7 @@ pub(super) async fn check_drain(
             let earlier = &bookies[..index];
             let roster_by_then = roster.with(|id, entry| entry.is_drained |= earlier.contains(&id));
             let withdrawal = Withdrawal::assess(catalog, &roster_by_then, bookie, bookies).await?;
-            // Whether the bookie is down matters only if its drain, or that of another one, blocks takeovers.
+            // Whether the bookie is down matters only if its drain, or that of another one, blocks writers.
             let may_matter = withdrawal.blocked.is_some() || bookies.len() > 1;
             let is_down = may_matter && !is_up(catalog, bookie, config).await?;
             force.refuse_drain(&withdrawal, is_down, guards)?;
@@ -147,7 +149,7 @@ pub(super) async fn check_drain(
             if is_down {
                 down.insert(bookie);
             }
-            blocks_takeovers |= withdrawal.blocked.is_some();
+            blocks_writers |= withdrawal.blocked.is_some();
             has_no_target |= withdrawal.without_target.is_some();
             if let Some(blocked) = withdrawal.blocked {
                 warnings.push(blocked);
@@ -161,7 +163,7 @@ pub(super) async fn check_drain(
         }
 
         // Running bookies are drained at once. But if a bookie has returned during the wait, the command keeps waiting.
-        let needs_spare = blocks_takeovers && has_no_target;
+        let needs_spare = blocks_writers && has_no_target;
         let must_wait = needs_spare && (is_waiting || !down.is_empty());
         if !must_wait {
             for warning in warnings {
@@ -177,8 +179,8 @@ pub(super) async fn check_drain(
                 requested.insert(bookie);
             }
             note(format_args!(
-                "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
-                 begins only then, so that logs can be taken over meanwhile; if you interrupt this command, the ledgers \
+                "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADD_SPARE}; the drain \
+                 begins only then, so that ledgers can be created and logs taken over meanwhile; if you interrupt this command, the ledgers \
                  still move then, unless the bookie has returned"
             ));
         }
@@ -209,7 +211,7 @@ pub(super) fn cancelled(bookie: BookieId) -> CommandError {
 }
 
 fn warn(harm: String) {
-    note(format_args!("warning: {harm}: {ADVICE}"));
+    note(format_args!("warning: {harm}: {ADD_SPARE}"));
 }
 
 /// Returns whether a bookie is registered and responds. A killed bookie stays registered until its lease expires.
