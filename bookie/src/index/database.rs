@@ -84,8 +84,21 @@ impl IndexDatabase {
         self.corruption.notified().await;
     }
 
-    /// Runs `work` on the database. An I/O error closes the database, and the next call reopens it.
+    /// Runs `work` on the database. Every corruption is reported to [`corrupt`](Self::corrupt), whichever step finds
+    /// it, because the store relies on that to replace the index.
     fn run<T>(
+        &self,
+        work: impl FnOnce(&OpenDatabase) -> Result<T, IndexError>,
+    ) -> Result<T, IndexError> {
+        let result = self.open_and_run(work);
+        if matches!(result, Err(IndexError::Corrupt(_))) {
+            self.corruption.notify_one();
+        }
+        result
+    }
+
+    /// Runs `work` on the database. An I/O error closes the database, and the next call reopens it.
+    fn open_and_run<T>(
         &self,
         work: impl FnOnce(&OpenDatabase) -> Result<T, IndexError>,
     ) -> Result<T, IndexError> {
@@ -100,9 +113,6 @@ impl IndexDatabase {
         let Some(database) = &*open else { return Err(failed_before()) };
         // redb reports a checksum mismatch as an I/O error, so we ask the pages whether they have found one.
         let result = work(database).map_err(|error| database.pages.corrupt_or(error));
-        if matches!(result, Err(IndexError::Corrupt(_))) {
-            self.corruption.notify_one();
-        }
         if matches!(result, Err(IndexError::Io(_))) {
             drop(open);
             // The write lock waits for all other calls: two databases must not write to one file.

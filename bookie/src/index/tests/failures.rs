@@ -1,5 +1,6 @@
 //! Power losses, failed syncs, full disks, and flipped bits.
 
+use futures::FutureExt;
 use inkfast_disk::BLOCK_BYTES;
 
 use super::measure::long;
@@ -229,4 +230,20 @@ fn a_newer_format_is_refused() {
     }
     let refused = open(&disk).err().unwrap();
     assert!(matches!(&refused, IndexError::Refused(why) if why.contains("newer")), "{refused}");
+}
+
+#[test]
+fn corruption_that_is_found_on_reopening_is_signalled() {
+    let history = history();
+    let disk = MemoryDisk::new();
+    let index = open(&disk).unwrap();
+    index.commit(&history[0]).unwrap();
+    // The error closes the database, so the next call reads the file again.
+    disk.fail_next_sync();
+    assert!(matches!(index.commit(&history[1]), Err(IndexError::Io(_))));
+    assert_eq!(index.corrupt().now_or_never(), None);
+
+    disk.open(FILE).unwrap().set_len(100).unwrap();
+    assert!(matches!(index.commit(&history[1]), Err(IndexError::Corrupt(_))));
+    assert_eq!(index.corrupt().now_or_never(), Some(()));
 }
