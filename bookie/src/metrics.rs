@@ -50,6 +50,7 @@ pub(crate) struct DirectoryMetrics {
     corrupt_entries: Gauge,
     free_bytes: Gauge,
     capacity_bytes: Gauge,
+    reclaimable_bytes: Gauge,
     writable: Gauge,
 }
 
@@ -69,6 +70,7 @@ pub(crate) struct DirectoryState {
     pub(crate) corrupt_entries: u64,
     /// None if the space could not be measured lately.
     pub(crate) space: Option<Space>,
+    pub(crate) reclaimable_bytes: u64,
     pub(crate) is_writable: bool,
 }
 
@@ -98,6 +100,7 @@ impl DirectoryMetrics {
             corrupt_entries: gauge!("inkfast_bookie_damaged_entries", &labels),
             free_bytes: gauge!("inkfast_bookie_free_bytes", &labels),
             capacity_bytes: gauge!("inkfast_bookie_capacity_bytes", &labels),
+            reclaimable_bytes: gauge!("inkfast_bookie_reclaimable_bytes", &labels),
             writable: gauge!("inkfast_bookie_writable", &labels),
         }
     }
@@ -149,6 +152,7 @@ impl DirectoryMetrics {
             self.free_bytes.set(space.free_bytes as f64);
             self.capacity_bytes.set(space.capacity_bytes as f64);
         }
+        self.reclaimable_bytes.set(state.reclaimable_bytes as f64);
         self.writable.set(f64::from(u8::from(state.is_writable)));
 
         let mut published = self.state.lock();
@@ -282,6 +286,11 @@ fn describe() {
     );
     describe_gauge!("inkfast_bookie_free_bytes", Unit::Bytes, "Free space on the file system");
     describe_gauge!("inkfast_bookie_capacity_bytes", Unit::Bytes, "Capacity of the file system");
+    describe_gauge!(
+        "inkfast_bookie_reclaimable_bytes",
+        Unit::Bytes,
+        "Space of deleted or moved entries and of padding that compaction could free"
+    );
     describe_gauge!(
         "inkfast_bookie_writable",
         "1 if the directory is usable and has enough free space, else 0"

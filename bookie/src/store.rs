@@ -116,6 +116,8 @@ pub(crate) struct Store {
     prefixes: Arc<Prefixes>,
     /// About how many bytes were moved to other bookies since compaction last reclaimed them.
     moved_bytes: Arc<AtomicU64>,
+    /// About how many bytes compaction could free, as of its last look at the journal files.
+    reclaimable_bytes: Arc<AtomicU64>,
     metrics: DirectoryMetrics,
 }
 
@@ -202,6 +204,7 @@ impl Store {
             corruption: Arc::default(),
             prefixes: Arc::default(),
             moved_bytes: Arc::default(),
+            reclaimable_bytes: Arc::default(),
             metrics,
         };
         Ok((store, report, task))
@@ -261,6 +264,11 @@ impl Store {
     /// Returns how many bytes of the memory budget the entries take that wait.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.budget_bytes - self.budget.available_permits()
+    }
+
+    /// Returns about how many bytes of the disk compaction could free.
+    pub(crate) fn reclaimable_bytes(&self) -> u64 {
+        self.reclaimable_bytes.load(Ordering::Relaxed)
     }
 
     /// Fences a ledger, durably, and returns the highest last add confirmed that is known.

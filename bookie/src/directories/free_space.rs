@@ -135,6 +135,7 @@ impl SpaceGauge {
         self.free_space.send_replace(FreeSpace {
             bytes: space.free_bytes,
             is_low: space.free_bytes <= watermarks.plenty_above,
+            refuses_writers: level != SpaceLevel::Plenty,
         });
     }
 }

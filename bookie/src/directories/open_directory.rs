@@ -251,6 +251,7 @@ impl OpenDirectory {
             waiting_bytes: self.store.waiting_bytes(),
             corrupt_entries: corrupt.entries.len() as u64 + corrupt.unnamed,
             space: self.gauge.recent_space(),
+            reclaimable_bytes: self.store.reclaimable_bytes(),
             is_writable: !self.is_read_only() && !self.probe.has_failed(),
         });
     }

@@ -3,10 +3,13 @@
 //! It copies at most 32 MiB/s. While entries are being written, it scans for live entries faster than the
 //! writers write, so that it keeps up at any load. When free space is low, it scans at full speed.
 //!
+//! While writers are refused for lack of space, it takes every journal file whose copy [frees space](gain), until they
+//! are admitted again.
+//!
 //! Once moved replicas are 2 % of the journal, and none has moved for a minute, every journal file that is less than 95
 //! % live is compacted. A restart cancels that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -18,7 +21,10 @@ use crate::index::JournalFileInfo;
 use crate::journal::JournalFileNumber;
 use crate::store::Store;
 
+use gain::{Gains, live_bytes};
+
 mod copy;
+mod gain;
 
 /// How often compaction looks for journal files to free.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -26,13 +32,21 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVALS: u32 = 360;
 /// A smaller journal file is not ended early to free it.
 const END_EARLY_BYTES_MIN: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// The assumed size of a ledger's writer, fence and tombstone in the journal.
-const STATE_BYTES: u64 = 128;
 
 /// Moved replicas are reclaimed once they are more than this part of the journal.
 const MOVED_PART: u64 = 50;
 /// For how many intervals no further replica must have moved. Otherwise a rebalance would copy the rest repeatedly.
 const MOVED_QUIET_INTERVALS: u32 = 6;
+
+type JournalFiles = BTreeMap<JournalFileNumber, JournalFileInfo>;
+
+/// What compaction has learnt from its earlier copies.
+#[derive(Default)]
+pub(crate) struct History {
+    /// These journal files have records that could not be copied. We skip them until the set is cleared for a retry.
+    pub(crate) stuck: BTreeSet<JournalFileNumber>,
+    gains: Gains,
+}
 
 /// Reclaims the space of moved replicas, also in journal files that are mostly live. A rebalance would otherwise free
 /// little, because the ledgers in a file are interleaved.
@@ -49,26 +63,29 @@ pub(crate) struct FreeSpace {
     pub(crate) bytes: u64,
     /// Whether so little is free that writers are refused, or would not be admitted again.
     pub(crate) is_low: bool,
+    /// Whether writers are refused now.
+    pub(crate) refuses_writers: bool,
 }
 
 #[cfg(test)]
 impl FreeSpace {
-    pub(crate) const PLENTY: Self = Self { bytes: u64::MAX, is_low: false };
+    pub(crate) const PLENTY: Self = Self { bytes: u64::MAX, is_low: false, refuses_writers: false };
     /// Low, with enough for all copies.
-    pub(crate) const LOW: Self = Self { bytes: u64::MAX, is_low: true };
+    pub(crate) const LOW: Self = Self { is_low: true, ..Self::PLENTY };
+    /// Too low for writers, with enough for all copies.
+    pub(crate) const REFUSING: Self = Self { refuses_writers: true, ..Self::LOW };
 }
 
 /// Compacts the journal of a store for as long as the store is open.
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
-    // These journal files have records that could not be copied. We skip them until the set is cleared for a retry.
-    let mut stuck = BTreeSet::new();
+    let mut history = History::default();
     let mut reclaim = Reclaim::default();
     for round in 1_u32.. {
         sleep(INTERVAL).await;
         if round.is_multiple_of(RETRY_INTERVALS) {
-            stuck.clear();
+            history.stuck.clear();
         }
-        if let Err(refusal) = compact(&store, &free_space, &mut stuck, &mut reclaim).await {
+        if let Err(refusal) = compact(&store, &free_space, &mut history, &mut reclaim).await {
             tracing::warn!(%refusal, "journal compaction failed, retrying");
         }
     }
@@ -79,21 +96,21 @@ pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
 async fn compact(
     store: &Store,
     free_space: &watch::Receiver<FreeSpace>,
-    stuck: &mut BTreeSet<JournalFileNumber>,
+    history: &mut History,
     reclaim: &mut Reclaim,
 ) -> Result<(), Refusal> {
     reclaim.plan(store).await?;
     let free = *free_space.borrow();
-    end_growing_file(store, free).await?;
+    end_growing_file(store, free, history).await?;
 
     // Sparse journal files come first. Then follow those that `reclaim` has listed because replicas have moved away.
     loop {
         let free = *free_space.borrow();
-        let had_sparse_file = free_file(store, free, stuck).await?;
+        let had_sparse_file = free_file(store, free, history).await?;
         if had_sparse_file {
             continue;
         }
-        let had_listed_file = reclaim.next(store, free, stuck).await?;
+        let had_listed_file = reclaim.next(store, free, history).await?;
         if !had_listed_file {
             return Ok(());
         }
@@ -101,10 +118,14 @@ async fn compact(
 }
 
 /// Ends the journal file that is being written if free space is low and the file is worth freeing.
-pub(crate) async fn end_growing_file(store: &Store, free: FreeSpace) -> Result<(), Refusal> {
+pub(crate) async fn end_growing_file(
+    store: &Store,
+    free: FreeSpace,
+    history: &History,
+) -> Result<(), Refusal> {
     let Some((journal_files, growing)) = store.journal_files().await? else { return Ok(()) };
     let Some(info) = journal_files.get(&growing) else { return Ok(()) };
-    if free.is_low && info.bytes >= END_EARLY_BYTES_MIN && is_worth(info, free) {
+    if free.is_low && info.bytes >= END_EARLY_BYTES_MIN && history.is_worth(growing, info, free) {
         tracing::info!(file = %growing, "free disk space low: sealing a journal file early");
         store.leave_journal_file().await?;
     }
@@ -112,33 +133,41 @@ pub(crate) async fn end_growing_file(store: &Store, free: FreeSpace) -> Result<(
 }
 
 /// Frees the journal file with the fewest live bytes, if it is worth it. Returns whether there was one.
-/// A file that cannot be freed becomes `stuck`.
+/// A file that cannot be freed becomes stuck.
+///
+/// Also updates how many bytes the store reports as reclaimable.
 pub(crate) async fn free_file(
     store: &Store,
     free: FreeSpace,
-    stuck: &mut BTreeSet<JournalFileNumber>,
+    history: &mut History,
 ) -> Result<bool, Refusal> {
     // The journal files are unknown before the first checkpoint, and while the index is being rebuilt.
-    let Some((journal_files, growing)) = store.journal_files().await? else { return Ok(false) };
+    let Some((mut journal_files, growing)) = store.journal_files().await? else { return Ok(false) };
+    journal_files.retain(|number, _| !history.stuck.contains(number));
+    store.reclaimable_bytes.store(history.gains.total(&journal_files), Ordering::Relaxed);
+
     let ended = journal_files.into_iter().filter(|(number, _)| *number < growing);
-    let candidates = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
+    let candidates = ended.filter(|(number, info)| history.is_worth(*number, info, free));
     let least_live = candidates.min_by_key(|(_, info)| info.live_bytes);
     let Some((file, info)) = least_live else { return Ok(false) };
 
-    copy_live_records(store, file, info, free, stuck).await?;
+    copy_live_records(store, file, info, free, history).await?;
     Ok(true)
 }
 
 /// Copies the live records of a journal file, and makes a checkpoint, after which the file is dropped. If the copy
-/// fails or leaves live records, adds the file to `stuck`.
+/// fails or leaves live records, the file becomes stuck.
 async fn copy_live_records(
     store: &Store,
     file: JournalFileNumber,
     info: JournalFileInfo,
     free: FreeSpace,
-    stuck: &mut BTreeSet<JournalFileNumber>,
+    history: &mut History,
 ) -> Result<(), Refusal> {
     tracing::debug!(%file, ?info, "compacting a journal file");
+    // What writers add during the copy would look like its overhead, so we measure that only while they are refused.
+    let before = if free.refuses_writers { store.journal_files().await? } else { None };
+
     store.reader.throttle().on_compaction();
     let is_urgent = free.is_low;
     let copied = copy::run(store, file, info, is_urgent).await;
@@ -151,17 +180,19 @@ async fn copy_live_records(
             return Err(refusal);
         }
         tracing::warn!(%file, %refusal, "cannot compact a journal file");
-        stuck.insert(file);
+        history.stuck.insert(file);
         return Ok(());
     }
 
     // Only after a checkpoint does the index show whether the journal file still has live records.
     store.checkpoint().await?;
-    if let Some((journal_files, _)) = store.journal_files().await?
-        && journal_files.get(&file).is_some_and(|info| !info.is_dead())
-    {
+    let Some((after, _)) = store.journal_files().await? else { return Ok(()) };
+    if after.get(&file).is_some_and(|info| !info.is_dead()) {
         tracing::warn!(%file, "journal file kept: some of its live records cannot be copied");
-        stuck.insert(file);
+        history.stuck.insert(file);
+    }
+    if let Some((before, _)) = before {
+        history.gains.on_copied(live_bytes(&info), &before, &after);
     }
     Ok(())
 }
@@ -196,35 +227,47 @@ impl Reclaim {
         &mut self,
         store: &Store,
         free: FreeSpace,
-        stuck: &mut BTreeSet<JournalFileNumber>,
+        history: &mut History,
     ) -> Result<bool, Refusal> {
         let Some(file) = self.journal_files.pop() else { return Ok(false) };
         // The list may be stale, so we check the journal file's current state. `growing` is the one being written.
         if let Some((journal_files, growing)) = store.journal_files().await?
             && file < growing
             && let Some(&info) = journal_files.get(&file)
-            && is_live_below(&info, 95, free)
-            && !stuck.contains(&file)
+            && is_live_below(&info, 95)
+            && can_copy(&info, free)
+            && !history.stuck.contains(&file)
         {
-            copy_live_records(store, file, info, free, stuck).await?;
+            copy_live_records(store, file, info, free, history).await?;
         }
         Ok(true)
     }
 }
 
-/// Returns whether a journal file is worth freeing: less than half of it is live, or less than three
-/// quarters while free space is low.
-fn is_worth(info: &JournalFileInfo, free: FreeSpace) -> bool {
-    is_live_below(info, if free.is_low { 75 } else { 50 }, free)
+impl History {
+    /// Returns whether a journal file is worth freeing: less than half of it is live, or less than three quarters while
+    /// free space is low. While writers are refused, any gain is worth it.
+    fn is_worth(&self, file: JournalFileNumber, info: &JournalFileInfo, free: FreeSpace) -> bool {
+        let is_sparse = if free.refuses_writers {
+            self.gains.of(file, info) > 0
+        } else if free.is_low {
+            is_live_below(info, 75)
+        } else {
+            is_live_below(info, 50)
+        };
+        is_sparse && can_copy(info, free)
+    }
 }
 
-/// Returns whether less than a percentage of a journal file is live, and can be copied.
+/// Returns whether less than a percentage of a journal file is live.
+fn is_live_below(info: &JournalFileInfo, percent: u64) -> bool {
+    live_bytes(info) * 100 < u64::from(info.bytes) * percent
+}
+
+/// Returns whether a journal file has live records, and the disk has room for their copies.
 ///
 /// The live part takes space twice until the journal file is dropped. So it must fit into the free
 /// space, with some of that left for the index.
-fn is_live_below(info: &JournalFileInfo, percent: u64, free: FreeSpace) -> bool {
-    let live = u64::from(info.live_bytes) + u64::from(info.pins) * STATE_BYTES;
-    let is_sparse = live * 100 < u64::from(info.bytes) * percent;
-    let fits = live <= free.bytes / 5 * 4;
-    is_sparse && fits && !info.is_dead()
+fn can_copy(info: &JournalFileInfo, free: FreeSpace) -> bool {
+    !info.is_dead() && live_bytes(info) <= free.bytes / 5 * 4
 }

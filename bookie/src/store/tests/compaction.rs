@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use super::*;
-use crate::store::maintenance::compaction::{self, FreeSpace};
+use crate::store::maintenance::compaction::{self, FreeSpace, History};
 
 impl World {
     async fn add_many(&self, source: &Arc<AddSource>, ledger: u64, ids: Range<u64>, payload: &str) {
@@ -19,10 +19,14 @@ impl World {
 
     /// Frees all journal files that are worth it, and returns how many there were.
     pub(super) async fn compact(&self, free: FreeSpace) -> usize {
+        self.compact_with(free, &mut History::default()).await
+    }
+
+    async fn compact_with(&self, free: FreeSpace, history: &mut History) -> usize {
         let mut freed = 0;
         self.store.checkpoint().await.unwrap();
-        compaction::end_growing_file(&self.store, free).await.unwrap();
-        while compaction::free_file(&self.store, free, &mut BTreeSet::new()).await.unwrap() {
+        compaction::end_growing_file(&self.store, free, history).await.unwrap();
+        while compaction::free_file(&self.store, free, history).await.unwrap() {
             freed += 1;
             assert!(freed < 100, "compaction does not end");
         }
@@ -172,9 +176,9 @@ async fn journal_file_with_an_unreadable_entry_is_kept() {
     world.disk.flip_bit(&corrupt.file.to_string(), corrupt.offset as usize + 100, 3);
     world.store.delete(ledger(2)).await.unwrap();
     world.store.checkpoint().await.unwrap();
-    let mut stuck = BTreeSet::new();
-    while compaction::free_file(&world.store, FreeSpace::PLENTY, &mut stuck).await.unwrap() {}
-    assert_eq!(stuck, [corrupt.file].into());
+    let mut history = History::default();
+    while compaction::free_file(&world.store, FreeSpace::PLENTY, &mut history).await.unwrap() {}
+    assert_eq!(history.stuck, [corrupt.file].into());
     assert!(world.journal_file_names().contains(&corrupt.file.to_string()));
     for id in 0..60 {
         match world.read(1, id).await {
@@ -242,20 +246,55 @@ async fn low_free_space_frees_more_journal_files_if_their_copies_fit() {
     world.store.delete(ledger(1)).await.unwrap();
     // More than half of each journal file is live.
     assert_eq!(world.compact(FreeSpace::PLENTY).await, 0);
-    let too_little = FreeSpace { bytes: 10_000, is_low: true };
+    let too_little = FreeSpace { bytes: 10_000, ..FreeSpace::LOW };
     assert_eq!(world.compact(too_little).await, 0);
     assert_eq!(world.journal_file_names(), before);
     // Not until none is worth it: headers take so much of these small journal files that there is always
     // one.
     for _ in &before {
-        let mut stuck = BTreeSet::new();
-        compaction::free_file(&world.store, FreeSpace::LOW, &mut stuck).await.unwrap();
+        let mut history = History::default();
+        compaction::free_file(&world.store, FreeSpace::LOW, &mut history).await.unwrap();
     }
     let after = world.journal_file_names();
     assert!(!before.iter().all(|file| after.contains(file)), "{before:?}");
     for id in 0..330 {
         assert_eq!(world.read(2, id).await, Ok(entry(2, id, &payload)));
     }
+}
+
+#[tokio::test]
+async fn while_writers_are_refused_a_small_deletion_frees_space_and_compaction_ends() {
+    let world = World::new().await;
+    let payload = "x".repeat(1000);
+    for round in 0..20 {
+        for of in 1..=10 {
+            world.add_many(&writer(1), of, round * 4..(round + 1) * 4, &payload).await;
+        }
+    }
+    let journal_bytes = async || {
+        let (journal_files, _) = world.store.journal_files().await.unwrap().unwrap();
+        journal_files.values().filter(|it| !it.is_dead()).map(|it| it.bytes).sum::<u32>()
+    };
+    // The first compaction removes the padding of the small batches.
+    let mut history = History::default();
+    world.compact_with(FreeSpace::REFUSING, &mut history).await;
+    assert_eq!(world.store.reclaimable_bytes(), 0);
+    let before = journal_bytes().await;
+
+    // A fifth of the data has 160 KB.
+    for id in [1, 2] {
+        world.store.delete(ledger(id)).await.unwrap();
+    }
+    world.compact_with(FreeSpace::PLENTY, &mut history).await;
+    let reclaimable = world.store.reclaimable_bytes();
+    assert!((140_000..200_000).contains(&reclaimable), "{reclaimable} bytes are reclaimable");
+
+    world.compact_with(FreeSpace::REFUSING, &mut history).await;
+    let after = journal_bytes().await;
+    assert!(after + 140_000 < before, "{before} bytes, then {after}");
+    assert_eq!(world.store.reclaimable_bytes(), 0);
+    assert_eq!(world.compact_with(FreeSpace::REFUSING, &mut history).await, 0);
+    assert_eq!(world.read(10, 79).await, Ok(entry(10, 79, &payload)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
 use super::*;
-use crate::store::maintenance::compaction::{self, FreeSpace};
+use crate::store::maintenance::compaction::{self, FreeSpace, History};
 
 /// How many ledgers are used at a time.
 const LEDGERS: u64 = 6;
@@ -73,11 +73,11 @@ impl Model {
             1 => return world.store.checkpoint().await.is_ok(),
             2..5 => {
                 let free = if random.bool() { FreeSpace::LOW } else { FreeSpace::PLENTY };
-                if compaction::end_growing_file(&world.store, free).await.is_err() {
+                let mut history = History::default();
+                if compaction::end_growing_file(&world.store, free, &history).await.is_err() {
                     return false;
                 }
-                let mut stuck = BTreeSet::new();
-                let freed = compaction::free_file(&world.store, free, &mut stuck).await;
+                let freed = compaction::free_file(&world.store, free, &mut history).await;
                 self.counts.compacted_files += usize::from(freed == Ok(true));
                 return freed.is_ok();
             }
