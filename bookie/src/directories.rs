@@ -7,6 +7,7 @@
 //! corrupt. A directory that was replaced or rolled back is in *limbo* until it is refilled: it may have lost records,
 //! so it reports no entry of an earlier ledger as absent. A *refusal* is the error of any request.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::mem;
@@ -434,10 +435,15 @@ impl LedgerDirectories {
         self.0.space.clone()
     }
 
-    /// Returns how many bytes the bookie can store before it comes near its minimum of free space.
+    /// Returns how many bytes the bookie can store before it comes near its minimum of free space. A single ledger can
+    /// use only [the room of its directory](LedgerStore::room_bytes).
     pub(crate) fn room_bytes(&self) -> u64 {
-        let reserved = self.0.open.iter().map(|directory| directory.gauge.reserved_bytes());
-        reserved.fold(self.0.space.borrow().free_bytes, u64::saturating_sub)
+        // Directories on the same file system share their room, and a failed one has none.
+        let mut room_by_device = BTreeMap::new();
+        for directory in self.open_directories().filter(|directory| !directory.is_read_only()) {
+            room_by_device.insert(directory.gauge.space().device, directory.gauge.room_bytes());
+        }
+        room_by_device.values().sum()
     }
 
     /// Returns whether all ledgers are in the same directory.
@@ -488,6 +494,16 @@ impl LedgerStore {
     /// Returns the number of the store among the bookie's stores.
     pub(crate) const fn number(&self) -> usize {
         self.number
+    }
+
+    /// Returns the path of the store's directory.
+    pub(crate) fn path(&self) -> &Path {
+        self.directories.open[self.number].path()
+    }
+
+    /// Returns how many bytes the store can take before its disk comes near its minimum of free space.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        self.directories.open[self.number].gauge.room_bytes()
     }
 
     /// Returns whether writers are refused because the disk is nearly full.

@@ -3,7 +3,8 @@
 //! To *pull* a replica is to fetch its entries from other bookies. To *publish* it is to put this bookie into the
 //! ledger's ensemble. The *urgency* of a move is 0 unless it replaces a lost or drained bookie.
 //!
-//! A move never takes the bookie below 1.4 times its minimum of free space, summed over its data directories.
+//! A move leaves 1.4 times the minimum of free space on the disk of its ledger. The planner knows only the room of all
+//! disks together, so a move that does not fit fails before it copies, and the planner then tries another bookie.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,16 +18,17 @@ use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::roster::Roster;
 use inkfast_control::pacer;
 use inkfast_control::planner::Planner;
+use inkfast_control::text::mebibytes;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
 use metrics::counter;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fetch::next_missing;
+use super::fetch::{next_missing, not_examined, range_bytes};
 use super::moved_replicas::Claims;
 use super::own_replicas::OwnReplicas;
-use crate::directories::BY_OPERATOR;
+use crate::directories::{BY_OPERATOR, LedgerStore};
 
 /// How many ledgers are pulled at once.
 const LEDGERS_MAX: usize = 64;
@@ -296,25 +298,43 @@ impl OwnReplicas {
         for planned_move in own_moves(intent, self.bookie) {
             // A move has no span if its source has left the ensemble's place, or the fragment can still grow.
             let Some(mut span) = planned_move.span(&metadata.value) else { continue };
-            let store = self.store(metadata).await?;
-            let mut has_room = planned_move.bytes <= self.directories.room_bytes();
+            // We hold the assignment, so that the entries go to the directory whose room we check.
+            let assigned = self.directories.assign(&metadata.value).await;
+            let store =
+                assigned.map_err(|refusal| not_examined(metadata.value.ledger, &refusal))?;
+            let ensemble_size = metadata.value.replication.ensemble() as u64;
+            let write_quorum = metadata.value.replication.write_quorum() as u64;
+
             while let Some(range) = next_missing(&store, &metadata.value, &mut span).await? {
-                // If the first missing entry is well inside the fragment, we are resuming a pull. Its earlier entries
-                // already take up space, so we skip the check for room.
-                let ensemble_size = metadata.value.replication.ensemble() as u64;
-                let fragment_start = planned_move.fragment.get();
-                // Entries are striped, so a new pull misses one of the first `ensemble_size` entries.
-                if range.start().get() > fragment_start + ensemble_size {
-                    has_room = true;
-                }
-                if !has_room {
-                    return Err(Error::Invalid("too little free space for the replica".to_owned()));
-                }
+                // Entries are striped, so a new pull misses one of the first `ensemble_size` entries. It needs room for
+                // the whole replica. Later, and after a restart, we may have most of the replica already. But writers
+                // may have taken the room meanwhile, so we still check each range.
+                let is_new = range.start().get() <= planned_move.fragment.get() + ensemble_size;
+                let needed_bytes = if is_new {
+                    planned_move.bytes
+                } else {
+                    range_bytes(&metadata.value, &range) / ensemble_size * write_quorum
+                };
+                check_room(&store, needed_bytes)?;
                 self.fetcher.fetch(metadata, span.place, range).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Fails unless the disk of a ledger has room for this many bytes. The bookie's other disks are of no use, because all
+/// entries of a ledger are in one directory.
+fn check_room(store: &LedgerStore, needed_bytes: u64) -> Result<(), Error> {
+    let room_bytes = store.room_bytes();
+    if needed_bytes <= room_bytes {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "too little free space for the replica: the disk of {} needs {} more; free space there, or add a bookie",
+        store.path().display(),
+        mebibytes(needed_bytes - room_bytes)
+    )))
 }
 
 /// Returns the moves that wait for a bookie.

@@ -73,9 +73,11 @@ impl SpaceGauge {
         at.is_some_and(|at| at.elapsed() <= MEASUREMENT_AGE_MAX).then_some(space)
     }
 
-    /// Returns the free space that moves leave to the writers.
-    pub(super) fn reserved_bytes(&self) -> u64 {
-        watermarks(self.min_free, self.space().capacity_bytes).plenty_above
+    /// Returns how many bytes moves may add. They leave the space at which writers are admitted again.
+    pub(super) fn room_bytes(&self) -> u64 {
+        let Measurement { space, admitted_bytes, .. } = *self.last.lock();
+        let reserved_bytes = watermarks(self.min_free, space.capacity_bytes).plenty_above;
+        space.free_bytes.saturating_sub(admitted_bytes).saturating_sub(reserved_bytes)
     }
 
     pub(super) fn level(&self) -> SpaceLevel {

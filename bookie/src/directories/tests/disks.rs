@@ -72,6 +72,23 @@ async fn new_ledgers_avoid_disks_with_low_free_space() {
     world.directories.read_only().wait_for(|read_only| *read_only).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_room_of_a_bookie_is_that_of_its_writable_disks() {
+    let world = World::new(3).await;
+    let ids = world.ledger_on_each_disk().await;
+    for (disk, free_mib) in [(0, 3), (1, 20), (2, 100)] {
+        world.leave_free(disk, free_mib << 20).await;
+    }
+    // Each disk keeps 5.6 MiB for its writers.
+    let room_mib = |disk| world.directories.store(disk).room_bytes() >> 20;
+    assert_eq!([0, 1, 2].map(room_mib), [0, 14, 94]);
+    assert_eq!(world.directories.room_bytes() >> 20, 108);
+
+    world.disks[2].fail_next_sync();
+    assert_read_only(world.add(ids[2], 1).await);
+    assert_eq!(world.directories.room_bytes() >> 20, 14);
+}
+
 /// An entry so large that the journal begins a new file for it.
 fn large_entry(id: u64, number: u64) -> Entry {
     Entry::encode(*entry(id, number).header(), &vec![7; 1_000_000])
