@@ -12,6 +12,7 @@ mod copied_disks;
 mod costs;
 mod drains;
 mod entry_parts;
+mod full_disks;
 mod incomplete_round;
 mod losses;
 mod lost_fence;

@@ -57,8 +57,19 @@ pub struct Bookie {
     pub(crate) awaits_metastore: bool,
     /// Whether an operator has given the bookie up, so that it can never start again.
     pub(crate) is_decommissioned: bool,
+    /// The repairs of its replicas that had failed at the time of the last scan.
+    pub(crate) failed_repairs: Option<FailedRepairs>,
     /// The version of the record of each of `ledgers`. Only an audit needs them, and frees them when it ends.
     record_versions: Vec<MetadataVersion>,
+}
+
+/// The ledgers that could not be re-replicated away from one bookie.
+#[derive(Clone, Debug)]
+pub(crate) struct FailedRepairs {
+    pub(crate) count: usize,
+    pub(crate) first_ledger: LedgerId,
+    /// The failure that the intent of the first ledger stores.
+    pub(crate) why: String,
 }
 
 impl Bookies {
@@ -94,6 +105,7 @@ impl Bookies {
             if let Some(earlier) = self.get(*id) {
                 bookie.ledgers = Arc::clone(&earlier.ledgers);
                 bookie.incomplete = earlier.incomplete.clone();
+                bookie.failed_repairs.clone_from(&earlier.failed_repairs);
             }
             // A bookie that is down counts as harmless if it has no ledgers, so that must not be outdated.
             if !entry.is_running && bookie.ledgers.is_empty() {
@@ -279,6 +291,7 @@ impl Bookie {
             has_mirror: false,
             has_set_aside: false,
             why_unregistered: None,
+            failed_repairs: None,
             is_refilling: false,
             awaits_metastore: false,
             is_decommissioned: false,

@@ -58,6 +58,7 @@ mod archive;
 mod blocked;
 pub(crate) mod causes;
 mod code;
+mod failed_repairs;
 mod finding;
 pub(crate) mod losses;
 mod lost_ends;
@@ -177,6 +178,7 @@ impl Health {
             undecodable,
         } = audited?;
         let (members, responses) = responses?;
+        failed_repairs::note(&mut bookies, &catalog.intents().await?);
 
         let decommissioned =
             bookies.iter().filter(|it| it.is_decommissioned).map(|it| it.id).collect();

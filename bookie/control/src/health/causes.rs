@@ -9,6 +9,7 @@ use inkfast_wire::CertificateState;
 
 use super::blocked::Blocked;
 use super::code::Code;
+use super::failed_repairs;
 use super::finding::Finding;
 use super::members::Members;
 use super::outage::Outage;
@@ -56,6 +57,7 @@ pub(crate) fn find(
         findings.extend(of_faults(bookie));
         findings.extend(of_certificate(bookie, now_ms));
         findings.extend(of_replacement(bookie));
+        findings.extend(failed_repairs::finding(bookie));
         if let Some(why) = &bookie.why_unregistered {
             let text = format!("bookie {} is running, but is not registered: {why}", bookie.name());
             // An unregistered bookie counts as down. That is harmless only if no ledger or takeover needs it.

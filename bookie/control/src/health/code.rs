@@ -45,6 +45,8 @@ pub enum Code {
     LedgerUnwritable,
     /// No new ensemble satisfies the rule of some open ledgers.
     LedgerCreationBlocked,
+    /// The targets of some repairs have given them up.
+    RepairFailing,
     /// Ledgers violate their placement rule.
     PlacementViolated,
     /// Ledgers could be placed better.
@@ -122,6 +124,7 @@ impl Code {
             Self::LedgerRecoveryBlocked => "ledger_recovery_blocked",
             Self::LedgerUnwritable => "ledger_unwritable",
             Self::LedgerCreationBlocked => "ledger_creation_blocked",
+            Self::RepairFailing => "repair_failing",
             Self::PlacementViolated => "placement_violated",
             Self::PlacementImprovable => "placement_improvable",
             Self::NotEnoughBookies => "not_enough_bookies",

@@ -88,7 +88,11 @@ impl<'a> Outage<'a> {
         let cause = self.describe(&self.bookies, &self.members)?;
         let mut advice = "restart each bookie that is down".to_owned();
         let has_ledgers = self.bookies.iter().any(|bookie| !bookie.ledgers.is_empty());
-        if has_ledgers && let Some(repair_delay) = repair_delay {
+        let has_failed_repairs = self.bookies.iter().any(|bookie| bookie.failed_repairs.is_some());
+        if let Some(repair_delay) = repair_delay
+            && has_ledgers
+            && !has_failed_repairs
+        {
             advice += &format!(
                 ", or wait for re-replication, which starts after {} s if there is a spare bookie",
                 repair_delay.as_secs()
