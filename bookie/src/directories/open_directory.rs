@@ -222,7 +222,12 @@ impl OpenDirectory {
                      automatically, later if the error has recurred"
                 }
                 Prognosis::KeepsFailing => {
-                    "its disk keeps failing; see the bookie's log, and replace the disk unless other bookies fail too"
+                    "its disk keeps failing; see the bookie's log, and try a new mount of the file system; if that does \
+                     not help, replace the disk unless other bookies fail too"
+                }
+                Prognosis::NeedsMount => {
+                    "its file system is read-only or has shut down; fix the storage and keep its data, stop the bookie, \
+                     check the file system, and mount it again"
                 }
                 Prognosis::NeedsRestart => {
                     "it was removed or replaced, or has lost data; see the bookie's log, and restart the bookie"

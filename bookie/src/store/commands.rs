@@ -178,6 +178,8 @@ pub(crate) enum Prognosis {
     Reopens,
     /// The same holds, but the disk has been failing for minutes, constantly or repeatedly.
     KeepsFailing,
+    /// The file system is read-only or has shut down. It stays so even if its disk works again.
+    NeedsMount,
     /// The directory was removed or has lost data, so it needs the checks of a start.
     NeedsRestart,
 }

@@ -5,12 +5,15 @@
 //!
 //! For example, a SAN fails all writes for 10 s. The store rests for about 3 s, and then tests its disk every few
 //! seconds. If it fails again soon after it was reopened, its rest doubles, so a faulty disk stays out of service.
+//!
+//! An outage that hits the file system's own journal makes ext4 read-only, and shuts XFS down. Only a new mount ends
+//! that, so the operator is told. The tests continue all the same.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use inkfast_disk::{Disk, Executor};
+use inkfast_disk::{Disk, Executor, is_io_failure};
 use inkfast_wire::Backoff;
 use tokio::time::{Duration, Instant, sleep};
 use uuid::Uuid;
@@ -93,7 +96,11 @@ impl Reopener {
                 }
                 Err(error) => tracing::warn!(%error, "cannot reopen the store, retrying"),
             }
-            self.publish_prognosis(&fault);
+            if needs_mount(&self.disk, self.executor).await {
+                *self.status.prognosis.lock() = Prognosis::NeedsMount;
+            } else {
+                self.publish_prognosis(&fault);
+            }
             backoff.wait().await;
         };
 
@@ -133,6 +140,18 @@ pub(super) fn check_complete(acknowledged: u64, replayed: u64) -> Result<(), Str
         ));
     }
     Ok(())
+}
+
+/// Returns whether the file system is read-only, or has shut down.
+pub(super) async fn needs_mount(disk: &Arc<dyn Disk>, executor: Executor) -> bool {
+    let disk = Arc::clone(disk);
+    let examine = move || {
+        // The attributes of an open file are in memory, so a failing disk alone does not cause this error.
+        let has_shut_down = disk.file_id(index::FILE).is_err_and(|error| is_io_failure(&error));
+        let is_read_only = |error: io::Error| error.kind() == io::ErrorKind::ReadOnlyFilesystem;
+        has_shut_down || test_disk(&*disk).is_err_and(is_read_only)
+    };
+    executor.run(examine).await
 }
 
 /// Fails unless the directory is still the same, and accepts new data. Blocks.

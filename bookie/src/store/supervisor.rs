@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::NewLedgerId;
 use super::commands::{Command, Prognosis, REOPENING, StatusSender};
-use super::reopening::{ATTEMPT_BACKOFF, Reopener, check_complete};
+use super::reopening::{ATTEMPT_BACKOFF, Reopener, check_complete, needs_mount};
 use super::replay::{self, OpenedStore};
 use super::task::{Exit, StoreTask};
 use crate::index::{self, Index, IndexError};
@@ -106,6 +106,9 @@ impl Supervisor {
                 Ok(opened) => return opened,
                 Err(error) => tracing::warn!(%error, "cannot reopen the store, retrying"),
             }
+            let is_unusable = needs_mount(&self.disk, self.executor).await;
+            *self.status.prognosis.lock() =
+                if is_unusable { Prognosis::NeedsMount } else { Prognosis::Reopens };
             backoff.wait().await;
         }
     }

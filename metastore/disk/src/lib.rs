@@ -197,11 +197,19 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Formats a disk error, and adds the next step if the file system is read-only.
+/// Returns whether a call failed with the general I/O error, `EIO`.
+pub fn is_io_failure(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+/// Formats a disk error, and adds the next step if the file system may need a new mount.
 pub fn describe(error: &io::Error) -> String {
     let advice = match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => {
             "; the kernel may have remounted the disk after an error: check it, and mount it again"
+        }
+        _ if is_io_failure(error) => {
+            "; the disk has failed, or its file system has shut down after an error: check it, and mount it again"
         }
         _ => "",
     };

@@ -223,8 +223,11 @@ fn try_lock(file: &File, directory: &Path) -> io::Result<()> {
 
 /// Creates a directory with this mode and its missing parents, and syncs each in its parent.
 fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
+    match fs::metadata(path) {
+        Ok(metadata) if metadata.is_dir() => return Ok(()),
+        // The directory may exist, as on a file system that has shut down. Creating it would hide the real error.
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
     }
 
     // A relative path such as `data` has an empty parent, which means the working directory.
@@ -301,6 +304,15 @@ mod tests {
         fs::create_dir(&path).unwrap();
         fs::write(path.join("a"), "").unwrap();
         assert_eq!(disk.file_id("a").unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_examined_is_not_reported_as_existing() {
+        let parent = tempfile::tempdir().unwrap();
+        let endless_link = parent.path().join("volume");
+        std::os::unix::fs::symlink(&endless_link, &endless_link).unwrap();
+        let error = OsDisk::open(&endless_link.join("data")).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::LOOP.raw_os_error()), "{error}");
     }
 
     #[test]

@@ -68,6 +68,24 @@ async fn a_store_serves_reads_while_its_disk_keeps_failing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_system_that_is_read_only_or_has_shut_down_needs_a_new_mount() {
+    const EIO: i32 = 5;
+    const EROFS: i32 = 30;
+    for errno in [EIO, EROFS] {
+        let world = World::new().await;
+        fail_journal(&world, 8).await;
+        world.disk.fail_names(Some(errno));
+        for wait in [Duration::from_secs(10), HOUR] {
+            sleep(wait).await;
+            assert_eq!(world.store.prognosis(), Prognosis::NeedsMount, "errno {errno}");
+        }
+        // A remount in place needs no restart.
+        world.disk.fail_names(None);
+        reopened(&world).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn repeated_failures_keep_a_store_out_until_they_have_passed() {
     let world = World::new().await;
     let mut rest = Duration::ZERO;
