@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ mod reconfiguration;
 mod rollback;
 mod slowdown;
 pub(crate) mod state_machine;
+mod succession;
 pub(crate) mod transport;
 
 use log_purge::purge_log;
@@ -76,6 +78,8 @@ struct Inner {
     snapshots: Arc<SnapshotReceiver>,
     rollback: RollbackCheck,
     others: Arc<OtherMembers>,
+    /// Whether this member's certificate was not valid by its own clock at the last check.
+    has_invalid_certificate: AtomicBool,
     store: StateStore,
     /// Closed when the state machine has ended.
     state_machine: watch::Receiver<()>,
@@ -146,6 +150,7 @@ impl Consensus {
             snapshots,
             rollback: RollbackCheck::new(id, storage.log.clone()),
             others,
+            has_invalid_certificate: AtomicBool::new(false),
             store: storage.store.clone(),
             state_machine: state_machine_ended,
             _tasks: tasks,

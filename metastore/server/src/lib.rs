@@ -234,7 +234,7 @@ impl MetastoreServer {
         let endpoint = Endpoint::server(&config.net, &config.identity, server).await?;
         let address = endpoint.local_addr();
         let advertised = config.advertise.unwrap_or_else(|| address.to_string());
-        let certificate = Some(config.identity);
+        let certificate = Some(config.identity.clone());
         let local = LocalMember { identity, address: advertised, certificate };
 
         let transport = Arc::new(WireTransport::new(endpoint.clone()));
@@ -250,6 +250,7 @@ impl MetastoreServer {
         tasks.spawn(generation_publisher.run());
         tasks.spawn(service.clone().expire_leases());
         tasks.spawn(service.clone().measure_free_space());
+        tasks.spawn(consensus.clone().hand_over_while_unfit(config.identity));
         tasks.spawn(service.clone().probe_disk());
         tasks.spawn(service.clone().publish_metrics());
         let hints = config.join.clone();

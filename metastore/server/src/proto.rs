@@ -208,6 +208,9 @@ pub struct Report {
     /// Whether it is nearly gone, so that the member should get nothing that needs more space.
     #[prost(bool, tag = "4")]
     pub is_nearly_full: bool,
+    /// Whether the member's certificate is not valid by its own clock, so that it should not lead.
+    #[prost(bool, tag = "5")]
+    pub has_invalid_certificate: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredIdentity {

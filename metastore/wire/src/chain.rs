@@ -26,6 +26,8 @@ pub(crate) struct Chain<'a> {
 pub(crate) struct CertificationPath {
     /// The earliest expiry and the earliest renewal on the path.
     pub(crate) state: CertificateState,
+    /// The latest start on the path, as Unix time in milliseconds.
+    pub(crate) starts_at_ms: u64,
     /// The name of the intermediate CA that expires first, unless the certificate itself does.
     pub(crate) limited_by: Option<String>,
 }
@@ -111,9 +113,11 @@ impl Chain<'_> {
         // The chain expires as soon as any of its certificates does, which may be an intermediate one.
         let parsed = parse(&self.certificates[0]).map_err(|_| webpki::Error::BadDer)?;
         let mut state = CertificateState::of_certificate(&parsed);
+        let mut starts_at = unix_seconds(parsed.validity().not_before);
         let mut limited_by = None;
         for intermediate in path.intermediate_certificates().map(Cert::der) {
             let parsed = parse(&intermediate).map_err(|_| webpki::Error::BadDer)?;
+            starts_at = starts_at.max(unix_seconds(parsed.validity().not_before));
             let intermediate_state = CertificateState::of_certificate(&parsed);
             // `of_certificate` always sets this field, so `min` picks the earlier of two times.
             state.renew_at_ms = state.renew_at_ms.min(intermediate_state.renew_at_ms);
@@ -122,7 +126,7 @@ impl Chain<'_> {
                 limited_by = Some(common_name(parsed.subject()));
             }
         }
-        Ok(CertificationPath { state, limited_by })
+        Ok(CertificationPath { state, starts_at_ms: starts_at * 1000, limited_by })
     }
 
     fn has_name(self, name: &str) -> bool {

@@ -15,7 +15,7 @@ use crate::crypto::crypto_provider;
 use crate::{
     CertificateState, IdentityError, PeerName, Role,
     algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
-    chain::Chain,
+    chain::{CertificationPath, Chain},
     names::check_no_key,
     pem_text::normalise_pem,
     quic_config::server_config,
@@ -33,6 +33,8 @@ pub(crate) struct Credentials {
     pub(crate) name: PeerName,
     /// When the chain expires and is due for renewal.
     pub(crate) state: CertificateState,
+    /// When the chain becomes valid, as Unix time in milliseconds.
+    pub(crate) starts_at_ms: u64,
     pub(crate) client: quinn::ClientConfig,
     pub(crate) server: Arc<quinn::ServerConfig>,
 }
@@ -42,6 +44,7 @@ pub(crate) struct VerifiedChain<'a> {
     path: &'a Path,
     name: PeerName,
     state: CertificateState,
+    starts_at_ms: u64,
     roots: RootCertStore,
     certificates: Vec<CertificateDer<'static>>,
 }
@@ -67,7 +70,8 @@ impl<'a> VerifiedChain<'a> {
         let (name, path_to_ca) = chain
             .verify(role, &file_name(authority.path))
             .map_err(|why| IdentityError::bad(path, why))?;
-        Ok(Self { path, name, state: path_to_ca.state, roots, certificates })
+        let CertificationPath { state, starts_at_ms, .. } = path_to_ca;
+        Ok(Self { path, name, state, starts_at_ms, roots, certificates })
     }
 
     /// Fails if TLS cannot sign with the key, or if it is not the certificate's.
@@ -91,7 +95,7 @@ impl<'a> VerifiedChain<'a> {
 
     /// Builds the TLS configurations for outgoing and for incoming connections.
     fn configure(self, key: PrivateKeyDer<'static>) -> Result<Credentials, rustls::Error> {
-        let Self { name, state, roots, certificates: chain, .. } = self;
+        let Self { name, state, starts_at_ms, roots, certificates: chain, .. } = self;
         let mut provider = crypto_provider();
         // Encryption is the largest cost of a read, and AES-128 takes a quarter less time than AES-256.
         let fastest = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
@@ -129,6 +133,7 @@ impl<'a> VerifiedChain<'a> {
         Ok(Credentials {
             name,
             state,
+            starts_at_ms,
             client: quinn::ClientConfig::new(Arc::new(client)),
             server: Arc::new(server_config(Arc::new(server))),
         })

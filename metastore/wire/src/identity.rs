@@ -6,9 +6,11 @@ use inkfast_text::shell;
 
 use crate::{
     CertificateState,
+    certificate_state::now_ms,
     credentials::{Credentials, Part, VerifiedChain},
     names::{IdentityError, PeerName, Role, check_label},
     renewal::{CredentialFiles, CurrentCredentials},
+    validity::{date, not_valid_yet},
 };
 
 /// Authenticates this process to its peers, and verifies their certificates.
@@ -76,6 +78,24 @@ impl Identity {
     /// Returns the state of this process's certificate. Reloads the files first if they have changed.
     pub fn certificate_state(&self) -> CertificateState {
         self.0.certificate_state()
+    }
+
+    /// Returns why this process's certificate is not valid by this machine's clock, or `None` if it is valid. The text
+    /// is a predicate, such as "expired on 2026-12-31: renew it".
+    #[doc(hidden)]
+    pub fn why_not_valid_now(&self) -> Option<String> {
+        let credentials = self.credentials();
+        let now_ms = now_ms();
+        if now_ms < credentials.starts_at_ms {
+            return Some(not_valid_yet(
+                &date(credentials.starts_at_ms / 1000),
+                &date(now_ms / 1000),
+            ));
+        }
+        if credentials.state.is_expired(now_ms) {
+            return credentials.state.expiry_warning(now_ms);
+        }
+        None
     }
 
     /// Returns what a new connection uses.

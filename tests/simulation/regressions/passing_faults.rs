@@ -6,10 +6,12 @@ use std::time::{Duration, SystemTime};
 use futures::TryStreamExt;
 use inkfast::{Log, LogOptions, LogWriter, Record, Replication};
 use inkfast_disk::Disk;
+use inkfast_metastore::Metastore;
 use tokio::time::{Instant, sleep};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
+use crate::workloads::metastore;
 
 const DAY: i64 = 24 * 60 * 60;
 
@@ -48,6 +50,20 @@ fn fill_disk(scenario: &mut Scenario, member: usize) {
     let bytes = usize::try_from(space.free_bytes - space.capacity_bytes / 125).unwrap();
     disk.create(".other").unwrap().write_at(0, &vec![1; bytes]).unwrap();
     scenario.run_for(5);
+}
+
+/// Connects to the metastore anew, reads from it, and returns the machine of its leader.
+fn leader_for_a_new_client(scenario: &mut Scenario, client: usize) -> usize {
+    let config = scenario.cluster.configs(client).admin;
+    let address = scenario.finish(scenario.begin(client, async move {
+        let store = metastore::connect(&config, config.metastore.clone());
+        store.get("any").await.unwrap();
+        let mut statuses = store.status().await.into_iter().filter_map(|(_, status)| status.ok());
+        statuses.find(|status| status.leader == Some(status.id)).unwrap().address
+    }));
+    (0..scenario.cluster.shape.metastores)
+        .find(|member| scenario.cluster.address(*member) == address)
+        .unwrap()
 }
 
 #[test]
@@ -90,6 +106,28 @@ fn a_leader_with_a_nearly_full_disk_hands_over() {
         take_over(&mut scenario, new);
         assert_eq!(records(&mut scenario, new).len(), 3);
     });
+}
+
+/// Certificates are valid from the day before their creation, for ten years.
+#[test]
+fn a_leader_with_an_invalid_certificate_hands_over() {
+    simulate(
+        "regressions::passing_faults::a_leader_with_an_invalid_certificate_hands_over",
+        || {
+            let (mut scenario, [client]) = Scenario::start_with(3, 3);
+            for step in [-2 * DAY, 4000 * DAY] {
+                scenario.run_for(20);
+                let leader = leader_for_a_new_client(&mut scenario, client);
+                scenario.cluster.machine(leader).wall_clock_ahead += step;
+                // The member must not win its leadership back.
+                for seconds in [3, 20, 40] {
+                    scenario.run_for(seconds);
+                    assert_ne!(leader_for_a_new_client(&mut scenario, client), leader);
+                }
+                scenario.cluster.machine(leader).wall_clock_ahead -= step;
+            }
+        },
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What the leader knows about the other members: their network latency and free disk space.
+//! What the leader knows about the other members: their network latency, free disk space and certificates.
 //!
 //! The [timing](crate::raft::timing) explains why latency matters. A member's round trip is the
 //! fastest of several requests, without the time in which this process did not run, so that a busy
@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +28,6 @@ use super::state_machine::Raft;
 use super::transport::{KIND_DONE, KIND_REFUSED, KIND_REPORT};
 use crate::proto;
 use crate::raft::timing::Timing;
-use crate::storage::state_store::StateStore;
 
 /// How often the leader asks the others.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +58,16 @@ struct OtherMember {
     /// Whether it has answered the last request.
     answers: bool,
     space: FreeSpace,
+    has_invalid_certificate: bool,
+}
+
+/// What may keep a member from leading well.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fitness {
+    /// A member of an earlier release does not report this, and counts as having a valid one.
+    pub(super) has_invalid_certificate: bool,
+    /// A higher level means less free space.
+    pub(super) space: SpaceLevel,
 }
 
 /// The free disk space of a member.
@@ -160,30 +170,32 @@ impl Consensus {
         Some((level, low_disks.join(", and ")))
     }
 
-    /// Returns the voter with the most room, if this member leads and its own disk limits the changes.
-    ///
-    /// With the levels `Full` here, and `Low` and `Plenty` on the others, a majority has more room, and the last one
-    /// takes over. With `Full` here and on one other member, every majority has a full disk, whoever leads.
-    pub(crate) fn successor_with_room(&self) -> Option<Uuid> {
-        self.leading_term()?;
-        let own_level = self.own_space().level;
-        let mut voters = self.status().members;
-        voters.retain(|member| member.voter);
+    /// Responds to a request for this member's report. Measures the round trips to the members that the request names.
+    pub(super) async fn report(&self, request: Frame) -> Frame {
+        let network = &self.0.network;
+        let request = match proto::ReportRequest::decode(request.body) {
+            Ok(request) => request,
+            Err(error) => return Frame { kind: KIND_REFUSED, body: error.to_string().into() },
+        };
 
-        let others = self.0.others.0.lock();
-        let mut roomier = Vec::new();
-        for voter in &voters {
-            if let Some(other) = others.get(&voter.id)
-                && other.answers
-                && other.space.level < own_level
-            {
-                roomier.push((other.space.level, voter.id));
-            }
-        }
-        if roomier.len() <= voters.len() / 2 {
-            return None;
-        }
-        roomier.into_iter().min().map(|(_, id)| id)
+        let measurements = request.others.iter().map(async |proto::Node { id, address }| {
+            let id = Uuid::from_slice(id).ok()?;
+            let (round_trip, _) = network.measure(id, address).await?;
+            Some(micros(round_trip))
+        });
+        // A distance that could not be measured is reported as 0.
+        let round_trips = join_all(measurements).await.into_iter().map(Option::unwrap_or_default);
+
+        let (level, free_bytes) = self.0.store.space().level();
+        let report = proto::Report {
+            round_trip_max_us: micros(network.timing.round_trip()),
+            round_trips_us: round_trips.collect(),
+            // The free bytes are sent only if space is short. Their absence means that there is plenty.
+            low_free_bytes: (level > SpaceLevel::Plenty).then_some(free_bytes),
+            is_nearly_full: level == SpaceLevel::Full,
+            has_invalid_certificate: self.0.has_invalid_certificate.load(Ordering::Relaxed),
+        };
+        Frame { kind: KIND_DONE, body: report.encode_to_vec().into() }
     }
 
     fn own_space(&self) -> FreeSpace {
@@ -290,6 +302,16 @@ impl proto::Report {
 }
 
 impl OtherMembers {
+    /// Returns how fit a member is to lead, or `None` unless it has responded to the last request.
+    pub(super) fn fitness(&self, id: Uuid) -> Option<Fitness> {
+        let others = self.0.lock();
+        let other = others.get(&id).filter(|other| other.answers)?;
+        Some(Fitness {
+            has_invalid_certificate: other.has_invalid_certificate,
+            space: other.space.level,
+        })
+    }
+
     /// Records a member's response, and logs a warning when the member begins to count as too far away.
     fn note(
         &self,
@@ -297,7 +319,7 @@ impl OtherMembers {
         address: &str,
         round_trip: Duration,
         limit: Duration,
-        space: FreeSpace,
+        report: &proto::Report,
     ) {
         let mut others = self.0.lock();
         let other = others.entry(id).or_default();
@@ -305,7 +327,8 @@ impl OtherMembers {
 
         address.clone_into(&mut other.address);
         other.limit = limit;
-        other.space = space;
+        other.space = report.space();
+        other.has_invalid_certificate = report.has_invalid_certificate;
         other.answers = true;
         // With the new measurement, the latest `REQUESTS` remain. `round_trip()` returns the fastest of them.
         other.round_trips.truncate(REQUESTS - 1);
@@ -344,7 +367,7 @@ pub(super) async fn ask_other_members(raft: Raft, network: Network, reports: Arc
                 Ok((report, round_trip)) => {
                     // If the two members' round-trip settings differ, the lower one applies.
                     let limit = network.timing.round_trip().min(report.round_trip_max());
-                    reports.note(*id, address, round_trip, limit, report.space());
+                    reports.note(*id, address, round_trip, limit, &report);
                 }
                 Err(_) => reports.0.lock().entry(*id).or_default().answers = false,
             }
@@ -363,32 +386,6 @@ fn others_if_leading(raft: &Raft) -> BTreeMap<Uuid, String> {
     let nodes = metrics.membership_config.membership().nodes();
     let others = nodes.filter(|(id, _)| **id != metrics.id);
     others.map(|(id, address)| (id.0, address.0.clone())).collect()
-}
-
-/// Responds to a request for this member's report. Measures the round trips to the members that the request names.
-pub(super) async fn report(network: &Network, store: &StateStore, request: Frame) -> Frame {
-    let request = match proto::ReportRequest::decode(request.body) {
-        Ok(request) => request,
-        Err(error) => return Frame { kind: KIND_REFUSED, body: error.to_string().into() },
-    };
-
-    let measurements = request.others.iter().map(async |proto::Node { id, address }| {
-        let id = Uuid::from_slice(id).ok()?;
-        let (round_trip, _) = network.measure(id, address).await?;
-        Some(micros(round_trip))
-    });
-    // A distance that could not be measured is reported as 0.
-    let round_trips = join_all(measurements).await.into_iter().map(Option::unwrap_or_default);
-
-    let (level, free_bytes) = store.space().level();
-    let report = proto::Report {
-        round_trip_max_us: micros(network.timing.round_trip()),
-        round_trips_us: round_trips.collect(),
-        // The free bytes are sent only if space is short. Their absence means that there is plenty.
-        low_free_bytes: (level > SpaceLevel::Plenty).then_some(free_bytes),
-        is_nearly_full: level == SpaceLevel::Full,
-    };
-    Frame { kind: KIND_DONE, body: report.encode_to_vec().into() }
 }
 
 fn too_far(address: &str, from: &str, round_trip: Duration, limit: Duration) -> Error {

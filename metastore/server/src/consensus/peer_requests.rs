@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
+use super::Consensus;
 use super::divergence::LeaderHistory;
 use super::state_machine::Snapshot;
 use super::transport::{
     KIND_APPEND, KIND_DONE, KIND_PRE_VOTE, KIND_REFUSED, KIND_REPORT, KIND_SNAPSHOT_CHUNK,
     KIND_SNAPSHOT_END, KIND_TRANSFER, KIND_VOTE,
 };
-use super::{Consensus, other_members};
 use crate::proto::{self, SnapshotChunk};
 use crate::raft::codec::{Coded, encode_appended};
 use crate::raft::landmarks::Landmark;
@@ -120,7 +120,7 @@ impl Consensus {
     /// Answers a request of another member.
     pub(crate) async fn answer(&self, request: Frame) -> Frame {
         if request.kind == KIND_REPORT {
-            return other_members::report(&self.0.network, &self.0.store, request).await;
+            return self.report(request).await;
         }
         match self.on_request(request).await {
             Ok(body) => Frame { kind: KIND_DONE, body: body.into() },

@@ -53,8 +53,7 @@ impl Promises {
 }
 
 impl MetastoreService {
-    /// Measures the free space of this member in an endless loop, for `check_space` and the metrics. A leader that is
-    /// short of space hands over to a member with room.
+    /// Measures the free space of this member in an endless loop, for `check_space` and the metrics.
     pub(crate) async fn measure_free_space(self) {
         loop {
             match self.store.measure_space().await {
@@ -63,12 +62,6 @@ impl MetastoreService {
                     self.metrics.publish_space(space);
                 }
                 Err(error) => tracing::warn!(%error, "cannot measure free disk space"),
-            }
-            if let Some(successor) = self.consensus.successor_with_room() {
-                tracing::warn!(%successor, "free disk space low: transferring leadership");
-                if let Err(error) = self.consensus.transfer_leader(successor).await {
-                    tracing::warn!(%successor, %error, "leadership transfer failed");
-                }
             }
             sleep(INTERVAL).await;
         }
