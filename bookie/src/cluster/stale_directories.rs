@@ -37,7 +37,7 @@ use crate::directories::open_directory::OpenDirectory;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The publication of moves pauses at least this long before the durable batches are due.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// A start warns if the published durable batch is older than this, unless the bookie has stopped gracefully.
+/// A start logs that the published durable batch is older than this, unless the bookie has stopped gracefully.
 const BATCH_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The start of a process with the data directories of a bookie.
@@ -132,7 +132,7 @@ async fn check_directory(
         }
         directory.set_incarnation(state.incarnation, process).await;
     } else {
-        warn_of_old_batch(directory, &known);
+        log_old_batch(directory, &known);
         // We write the incarnation to the directory first. If the metastore got it first, a crash in between would make
         // the directory look stale.
         let is_written = directory.set_incarnation(state.incarnation, process).await;
@@ -156,16 +156,17 @@ async fn check_directory(
     Ok(Some(state))
 }
 
-/// Warns of the time within which a rollback of the directory would not have been detected.
-fn warn_of_old_batch(directory: &OpenDirectory, published: &DirectoryState) {
+/// Logs the time within which a rollback of the directory would not have been detected. This is no warning, because
+/// the time includes the downtime, so every power cut causes it.
+fn log_old_batch(directory: &OpenDirectory, published: &DirectoryState) {
     // `marked_at_ms` is when the durable batch was published. It is `None` after a graceful stop, whose batch is final.
     let age =
         published.marked_at_ms.map(|at| Duration::from_millis(unix_time_ms().saturating_sub(at)));
     if let Some(age) = age.filter(|age| *age > BATCH_AGE_MAX) {
-        tracing::warn!(
+        tracing::info!(
             dir = %directory.path().display(),
-            "the last durable batch is {} s old, and a rollback within that time cannot be detected: if the directory \
-             is from a snapshot, restart the bookie with --rolled-back",
+            "the bookie did not shut down gracefully, and last reported to the metastore {} s ago: a crash or a power \
+             cut needs no action; only a directory that was restored from a snapshot needs --rolled-back",
             age.as_secs()
         );
     }
