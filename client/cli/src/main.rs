@@ -203,8 +203,11 @@ fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
         LogFormat::Text => printer
             .fmt_fields(escaped_fields.delimited(" "))
             .with_ansi(std::io::stderr().is_terminal())
+            .map_event_format(output::RewordSocketEvents)
             .boxed(),
-        LogFormat::Json => printer.json().flatten_event(true).boxed(),
+        LogFormat::Json => {
+            printer.json().flatten_event(true).map_event_format(output::RewordSocketEvents).boxed()
+        }
     };
 
     // The stage layer times the stages of appends from trace events. The levels must not hide those from it, so they

@@ -15,10 +15,12 @@ use tokio::time::{Duration, sleep};
 
 pub(crate) use inkfast_control::text::counted;
 pub(crate) use progress::Progress;
+pub(crate) use socket_events::RewordSocketEvents;
 
 pub(crate) mod daemon;
 mod line_queue;
 mod progress;
+mod socket_events;
 
 /// How long a command waits before it reports what it is waiting for.
 const LONG: Duration = Duration::from_secs(2);
