@@ -143,7 +143,8 @@ pub(crate) async fn free_file(
 ) -> Result<bool, Refusal> {
     // The journal files are unknown before the first checkpoint, and while the index is being rebuilt.
     let Some((mut journal_files, growing)) = store.journal_files().await? else { return Ok(false) };
-    journal_files.retain(|number, _| !history.stuck.contains(number));
+    // A dead file is dropped without a copy, but stays in the index until the next checkpoint.
+    journal_files.retain(|number, info| !info.is_dead() && !history.stuck.contains(number));
     store.reclaimable_bytes.store(history.gains.total(&journal_files), Ordering::Relaxed);
 
     let ended = journal_files.into_iter().filter(|(number, _)| *number < growing);

@@ -112,7 +112,10 @@ mod tests {
             format.map_event_format(RewordSocketEvents).finish(),
             || {
                 let error = io::Error::from_raw_os_error(EIO);
-                tracing::info!(target: "quinn_udp::imp", "`libc::sendmsg` failed with {error}; halting segmentation offload");
+                tracing::info!(
+                    target: "quinn_udp::imp",
+                    "`libc::sendmsg` failed with {error}; halting segmentation offload"
+                );
                 log_failed_send(EIO, Some(1200));
                 log_failed_send(EPERM, Some(1200));
                 tracing::warn!(target: "quinn_udp", count = 1, "another event");
@@ -123,8 +126,8 @@ mod tests {
         reader.read_to_string(&mut log).unwrap();
         let expected = [
             " INFO quinn_udp::imp: the network device has refused UDP segmentation offload: sending packets one by one",
-            " WARN quinn_udp: cannot send a UDP packet to 127.0.0.1:7001: Operation not permitted; check the network and \
-             the firewall",
+            " WARN quinn_udp: cannot send a UDP packet to 127.0.0.1:7001: Operation not permitted; check the network \
+             and the firewall",
             " WARN quinn_udp: another event count=1",
         ];
         assert_eq!(Vec::from_iter(log.lines()), expected);
