@@ -208,9 +208,9 @@ pub struct Report {
     /// Whether it is nearly gone, so that the member should get nothing that needs more space.
     #[prost(bool, tag = "4")]
     pub is_nearly_full: bool,
-    /// Whether the member's certificate is not valid by its own clock, so that it should not lead.
-    #[prost(bool, tag = "5")]
-    pub has_invalid_certificate: bool,
+    /// Whether the member's certificate is not valid by its own clock, so that it should not lead. Earlier releases omit it.
+    #[prost(bool, optional, tag = "5")]
+    pub has_invalid_certificate: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredIdentity {

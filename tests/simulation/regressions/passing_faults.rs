@@ -120,7 +120,7 @@ fn a_leader_with_an_invalid_certificate_hands_over() {
                 let leader = leader_for_a_new_client(&mut scenario, client);
                 scenario.cluster.machine(leader).wall_clock_ahead += step;
                 // The member must not win its leadership back.
-                for seconds in [3, 20, 40] {
+                for seconds in [8, 20, 40] {
                     scenario.run_for(seconds);
                     assert_ne!(leader_for_a_new_client(&mut scenario, client), leader);
                 }

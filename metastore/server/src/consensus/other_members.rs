@@ -58,14 +58,14 @@ struct OtherMember {
     /// Whether it has answered the last request.
     answers: bool,
     space: FreeSpace,
-    has_invalid_certificate: bool,
+    has_invalid_certificate: Option<bool>,
 }
 
 /// What may keep a member from leading well.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fitness {
-    /// A member of an earlier release does not report this, and counts as having a valid one.
-    pub(super) has_invalid_certificate: bool,
+    /// A member of an earlier release does not report this.
+    pub(super) has_invalid_certificate: Option<bool>,
     /// A higher level means less free space.
     pub(super) space: SpaceLevel,
 }
@@ -193,7 +193,7 @@ impl Consensus {
             // The free bytes are sent only if space is short. Their absence means that there is plenty.
             low_free_bytes: (level > SpaceLevel::Plenty).then_some(free_bytes),
             is_nearly_full: level == SpaceLevel::Full,
-            has_invalid_certificate: self.0.has_invalid_certificate.load(Ordering::Relaxed),
+            has_invalid_certificate: Some(self.0.has_invalid_certificate.load(Ordering::Relaxed)),
         };
         Frame { kind: KIND_DONE, body: report.encode_to_vec().into() }
     }

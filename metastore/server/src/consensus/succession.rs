@@ -16,23 +16,32 @@ use super::other_members::Fitness;
 
 /// How often a member checks whether it is fit to lead.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How many checks in a row must find the certificate invalid. Members usually share one, so the others' reports must be
+/// newer than its expiry.
+const INVALID_CHECKS_MIN: u32 = 5;
 
 impl Consensus {
     /// Checks this member's certificate in an endless loop, and transfers its leadership whenever others are fitter.
     pub(crate) async fn hand_over_while_unfit(self, certificate: Identity) {
         let mut failed_successor = None;
+        let mut invalid_checks = 0;
         loop {
             sleep(INTERVAL).await;
             let why_invalid = certificate.why_not_valid_now();
             let has_invalid_certificate = why_invalid.is_some();
-            let was_invalid =
-                self.0.has_invalid_certificate.swap(has_invalid_certificate, Ordering::Relaxed);
-            if !was_invalid && let Some(why) = why_invalid {
+            self.0.has_invalid_certificate.store(has_invalid_certificate, Ordering::Relaxed);
+            invalid_checks = if has_invalid_certificate { invalid_checks + 1 } else { 0 };
+            if invalid_checks == 1
+                && let Some(why) = why_invalid
+            {
                 tracing::error!("new connections fail: the certificate {why}");
+            }
+            if (1..INVALID_CHECKS_MIN).contains(&invalid_checks) {
+                continue;
             }
 
             let (space, _free_bytes) = self.0.store.space().level();
-            let own = Fitness { has_invalid_certificate, space };
+            let own = Fitness { has_invalid_certificate: Some(has_invalid_certificate), space };
             let Some(successor) = self.successor(own, failed_successor) else { continue };
             let cause = if has_invalid_certificate {
                 "certificate not valid"
@@ -81,8 +90,13 @@ fn choose_successor(
     assert!(responding.len() <= voter_count, "only voters can succeed a leader");
     let mut fitter = Vec::new();
     for (id, other) in responding {
-        let is_fitter = own.has_invalid_certificate || other.space < own.space;
-        if is_fitter && !other.has_invalid_certificate {
+        let is_fitter = if own.has_invalid_certificate == Some(true) {
+            // A member that does not report its certificate may have the same one.
+            other.has_invalid_certificate == Some(false)
+        } else {
+            other.space < own.space && other.has_invalid_certificate != Some(true)
+        };
+        if is_fitter {
             // The voter with the most room comes first, unless the last transfer to it has failed.
             let has_failed = failed_successor == Some(*id);
             fitter.push((has_failed, other.space, *id));
@@ -100,10 +114,12 @@ mod tests {
 
     use super::*;
 
-    const FIT: Fitness = Fitness { has_invalid_certificate: false, space: SpaceLevel::Plenty };
+    const FIT: Fitness =
+        Fitness { has_invalid_certificate: Some(false), space: SpaceLevel::Plenty };
     const LOW: Fitness = Fitness { space: SpaceLevel::Low, ..FIT };
     const FULL: Fitness = Fitness { space: SpaceLevel::Full, ..FIT };
-    const INVALID: Fitness = Fitness { has_invalid_certificate: true, ..FIT };
+    const INVALID: Fitness = Fitness { has_invalid_certificate: Some(true), ..FIT };
+    const EARLIER_RELEASE: Fitness = Fitness { has_invalid_certificate: None, ..FIT };
 
     /// Returns the index of the successor among `others`, in a cluster of three voters.
     fn successor(own: Fitness, others: &[Fitness], failed: Option<u128>) -> Option<u128> {
@@ -121,6 +137,8 @@ mod tests {
             (INVALID, &[FULL, LOW], Some(1)),
             (INVALID, &[INVALID, FIT], None),
             (INVALID, &[FIT], None),
+            (INVALID, &[EARLIER_RELEASE, FIT], None),
+            (FULL, &[EARLIER_RELEASE, LOW], Some(0)),
         ] {
             assert_eq!(successor(own, others, None), expected, "{own:?} beside {others:?}");
         }
