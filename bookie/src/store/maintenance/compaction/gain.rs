@@ -14,8 +14,8 @@ use crate::journal::JournalFileNumber;
 
 /// The assumed size of a ledger's writer, fence and tombstone in the journal.
 const STATE_BYTES: u64 = 128;
-/// A gain must exceed this part of its journal file. Even the copies of large records have about that much overhead.
-const GAIN_PART_MIN: u64 = 100;
+/// A gain must exceed this part of its journal file. Even the copies of large records have half as much overhead.
+const GAIN_PART_MIN: u64 = 50;
 /// A gain must also exceed the padding of one batch, and the block that records the drop of the file.
 const GAIN_BYTES_MIN: u64 = 2 * BLOCK_BYTES as u64;
 
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_deletion_during_a_copy_is_a_gain_and_the_overhead_is_not() {
         let before = files([(7, 256, 200), (8, 10, 10)]);
-        for (deleted_mib, expected_mib) in [(0, 0), (2, 0), (3, 3), (50, 50)] {
+        for (deleted_mib, expected_mib) in [(0, 0), (4, 0), (5, 5), (50, 50)] {
             let after = files([(8, 218, 210 - deleted_mib)]);
             let mut gains = Gains::default();
             gains.on_copied(200 << 20, &before, &after);
