@@ -295,7 +295,10 @@ impl OwnReplicas {
 
     /// Fetches the entries of the bookie's moves that it does not have yet.
     async fn fetch_moves(&self, metadata: &VersionedLedger, intent: &Intent) -> Result<(), Error> {
+        // No move is published before all are fetched, so each needs room for the later ones too.
+        let mut later_bytes = intent.bytes(|target| target == self.bookie);
         for planned_move in own_moves(intent, self.bookie) {
+            later_bytes = later_bytes.saturating_sub(planned_move.bytes);
             // A move has no span if its source has left the ensemble's place, or the fragment can still grow.
             let Some(mut span) = planned_move.span(&metadata.value) else { continue };
             // We hold the assignment, so that the entries go to the directory whose room we check.
@@ -311,7 +314,7 @@ impl OwnReplicas {
                 // may have taken the room meanwhile, so we still check each range.
                 let is_new = range.start().get() <= planned_move.fragment.get() + ensemble_size;
                 let needed_bytes = if is_new {
-                    planned_move.bytes
+                    planned_move.bytes.saturating_add(later_bytes)
                 } else {
                     range_bytes(&metadata.value, &range) / ensemble_size * write_quorum
                 };
