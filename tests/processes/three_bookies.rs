@@ -70,6 +70,19 @@ fn a_writer_that_has_not_appended_yet_is_not_fenced_by_repairs() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn the_drain_of_a_killed_bookie_waits_for_a_spare_although_its_lease_lasts() {
+    let mut cluster = Cluster::start(2);
+    let last = cluster.add_bookie_with(&["--lease", "5m"]);
+    cluster.cli.write(&[], lines(0..10));
+    let address = cluster.bookies[last].address.to_string();
+    cluster.bookies[last].kill();
+    let mut drain = cluster.cli.start(&["bookie", "drain", &address]);
+    drain.wait_for_log("the drain begins only then");
+    cluster.cli.write(&[], lines(0..10));
+}
+
 async fn take_over(client: &Client) -> LogWriter {
     let options = LogOptions::default().with_segment_bytes(SEGMENT_BYTES);
     client.log("orders").with_options(options).take_over().await.unwrap()

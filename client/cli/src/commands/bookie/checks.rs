@@ -16,17 +16,32 @@ use inkfast_catalog::roster::RosterEntry;
 use inkfast_control::roster::RosterWatch;
 use inkfast_control::text::ADD_SPARE;
 use inkfast_control::withdrawal::Withdrawal;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::guards::Guards;
 use crate::output::note;
 
-/// A registered bookie that takes longer to respond counts as down.
+/// How long a bookie has to respond, before its registration is read again.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a bookie may take to register as read-only, or the default lease of a killed one to expire.
+pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the registration is read meanwhile.
+pub(super) const REGISTRATION_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a drain waits for a change of the roster, before it checks again whether its ledgers were deleted.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What is known about a bookie's process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Liveness {
+    Responding,
+    /// The bookie is slow, or was killed and has a long lease. So it is protected like one that runs, and its drain waits
+    /// for a spare like that of one that is down.
+    Silent,
+    /// The bookie is not registered.
+    Down,
+}
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Force {
@@ -88,7 +103,7 @@ pub(super) async fn check_read_only(
         return Ok(());
     }
 
-    if Guards::load(config)?.apply() && is_up(catalog, bookie, config).await? {
+    if Guards::load(config)?.apply() && liveness(catalog, bookie, config).await? != Liveness::Down {
         // The command is not forced, so this fails.
         force.refuse(Some(&blocked))?;
     }
@@ -143,10 +158,14 @@ pub(super) async fn check_drain(
             let withdrawal = Withdrawal::assess(catalog, &roster_by_then, bookie, bookies).await?;
             // Whether the bookie is down matters only if its drain, or that of another one, blocks writers.
             let may_matter = withdrawal.blocked.is_some() || bookies.len() > 1;
-            let is_down = may_matter && !is_up(catalog, bookie, config).await?;
-            force.refuse_drain(&withdrawal, is_down, guards)?;
+            let liveness = if may_matter {
+                liveness(catalog, bookie, config).await?
+            } else {
+                Liveness::Responding
+            };
+            force.refuse_drain(&withdrawal, liveness == Liveness::Down, guards)?;
 
-            if is_down {
+            if liveness != Liveness::Responding {
                 down.insert(bookie);
             }
             blocks_writers |= withdrawal.blocked.is_some();
@@ -214,17 +233,30 @@ fn warn(harm: String) {
     note(format_args!("warning: {harm}: {ADD_SPARE}"));
 }
 
-/// Returns whether a bookie is registered and responds. A killed bookie stays registered until its lease expires.
-pub(super) async fn is_up(
+/// Finds out whether a bookie is running. A timeout does not tell a slow bookie from a killed one, so this waits for a while
+/// until the bookie responds, or its lease expires.
+pub(super) async fn liveness(
     catalog: &Catalog,
     bookie: BookieId,
     config: Option<&Path>,
-) -> Result<bool, CommandError> {
-    if catalog.registration(bookie).await?.is_none() {
-        return Ok(false);
+) -> Result<Liveness, CommandError> {
+    let deadline = Instant::now() + REGISTRATION_TIMEOUT;
+    let mut has_waited = false;
+    while catalog.registration(bookie).await?.is_some() {
+        let client = config::connect(User::Admin, config).await?;
+        // The request for the load only serves as a ping.
+        let response = timeout(RESPONSE_TIMEOUT, client.bookie_load(bookie)).await;
+        if matches!(response, Ok(Ok(_))) {
+            return Ok(Liveness::Responding);
+        }
+        if Instant::now() >= deadline {
+            return Ok(Liveness::Silent);
+        }
+        if !has_waited {
+            note(format_args!("waiting: bookie {bookie} is registered, but does not respond"));
+            has_waited = true;
+        }
+        sleep(REGISTRATION_INTERVAL).await;
     }
-    let client = config::connect(User::Admin, config).await?;
-    // The request for the load only serves as a ping.
-    let response = timeout(RESPONSE_TIMEOUT, client.bookie_load(bookie)).await;
-    Ok(matches!(response, Ok(Ok(_))))
+    Ok(Liveness::Down)
 }

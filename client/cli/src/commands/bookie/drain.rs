@@ -7,14 +7,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId};
+use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::decommissioned;
-use inkfast_catalog::{Catalog, Registration};
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::repair;
 use inkfast_text::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 
-use super::checks::{Force, cancelled, check_drain, is_up};
+use super::checks::{
+    Force, Liveness, REGISTRATION_INTERVAL, REGISTRATION_TIMEOUT, cancelled, check_drain, liveness,
+};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::guards::Guards;
@@ -22,10 +24,6 @@ use crate::output::{Progress, counted, print_line};
 
 /// How often the progress of a drain is checked.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a bookie may take to register as read-only, or the default lease of a killed one to expire.
-const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often the registration is read meanwhile.
-const REGISTRATION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Drains a bookie, and removes it once it is not registered.
 pub(super) async fn decommission(
@@ -36,13 +34,7 @@ pub(super) async fn decommission(
 ) -> Result<(), CommandError> {
     drain(catalog, &[bookie], force, config).await?;
 
-    let has_stopped = if is_up(catalog, bookie, config).await? {
-        false
-    } else {
-        // A killed bookie stays registered until its lease expires.
-        wait_for_registration(catalog, bookie, |registration| registration.is_none()).await?
-    };
-    if !has_stopped {
+    if liveness(catalog, bookie, config).await? != Liveness::Down {
         return Err(CommandError::Failed(format!(
             "bookie {bookie} is drained but still running: stop it, and repeat the command; if it was \
              killed, wait for its lease to expire"
@@ -98,21 +90,17 @@ pub(super) async fn give_up(
     ))?)
 }
 
-/// Waits until a bookie's registration meets a condition. Returns false after a timeout.
-/// The condition gets `None` while the bookie is not registered.
-async fn wait_for_registration(
-    catalog: &Catalog,
-    bookie: BookieId,
-    is_met: fn(Option<Registration>) -> bool,
-) -> Result<bool, CommandError> {
-    let began = Instant::now();
-    while !is_met(catalog.registration(bookie).await?) {
-        if began.elapsed() >= REGISTRATION_TIMEOUT {
-            return Ok(false);
-        }
+/// Waits until a bookie is registered as read-only, or is down. Until then, clients still choose it for new ledgers.
+/// A timeout is no error.
+async fn wait_until_read_only(catalog: &Catalog, bookie: BookieId) -> Result<(), CommandError> {
+    let deadline = Instant::now() + REGISTRATION_TIMEOUT;
+    while let Some(registration) = catalog.registration(bookie).await?
+        && registration.read_only.is_none()
+        && Instant::now() < deadline
+    {
         sleep(REGISTRATION_INTERVAL).await;
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Moves the ledgers of some bookies to others, and returns when they have none. If the drain of one is refused, none begins.
@@ -127,12 +115,7 @@ pub(super) async fn drain(
         catalog.set_drained(bookie, true).await?;
     }
     for &bookie in bookies {
-        // Wait until the bookie is registered as read-only. Until then, clients still choose it for new ledgers.
-        let is_read_only_or_down = |registration: Option<Registration>| {
-            registration.is_none_or(|registration| registration.read_only.is_some())
-        };
-        // After a timeout, the drain is watched anyway.
-        wait_for_registration(catalog, bookie, is_read_only_or_down).await?;
+        wait_until_read_only(catalog, bookie).await?;
         watch_drain(bookie, config).await?;
     }
     Ok(())
