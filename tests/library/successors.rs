@@ -66,6 +66,8 @@ async fn a_read_to_a_forced_end_warns() {
     assert_eq!(warned(), 0);
     assert_eq!(open().await.read(last..=last).try_collect::<Vec<_>>().await.unwrap().len(), 1);
     assert_eq!(warned(), 1);
+    let beyond = open().await.read(..=last.next()).try_collect::<Vec<_>>().await;
+    assert!(matches!(beyond, Err(Error::BeyondEnd { .. })) && warned() == 1);
     let mut all = open().await.read(..);
     assert_eq!((&mut all).try_collect::<Vec<_>>().await.unwrap().len(), 3);
     assert_eq!((all.may_be_incomplete(), warned()), (false, 1));

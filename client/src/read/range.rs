@@ -94,12 +94,15 @@ impl LedgerReader {
                     end.last
                 }
             };
-            // Without a last entry, the range ends before entry 0, or the ledger has no confirmed entry.
-            if let Some(last) = last {
-                read(&reader, last, &mut delivery).await?;
+            let outcome = match last {
+                Some(last) => read(&reader, last, &mut delivery).await,
+                // The range ends before entry 0, or the ledger has no confirmed entry.
+                None => Ok(()),
+            };
+            if let Ok(()) | Err(Error::BeyondEnd { .. }) = outcome {
+                reader.warn_at_forced_end(last);
             }
-            reader.warn_at_forced_end(last);
-            Ok(())
+            outcome
         })
     }
 }

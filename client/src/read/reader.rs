@@ -178,7 +178,7 @@ impl LedgerReader {
         })
     }
 
-    /// Warns if a read that has delivered the entries up to `last` has reached the end of a force-closed ledger.
+    /// Warns if a read up to `last` has reached the end of a force-closed ledger.
     pub(super) fn warn_at_forced_end(&self, last: Option<EntryId>) {
         let is_forced = self.known(|known| {
             let ledger = &known.metadata.value;

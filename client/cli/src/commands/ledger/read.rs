@@ -59,11 +59,11 @@ impl ReadArgs {
         let from = EntryId::new(from);
         if let Some(to) = self.to {
             let to = EntryId::new(to);
-            printer.print_all(reader.read(from..=to)).await?;
-            if reader.metadata().entry_count() == Some(to.next().get()) {
+            let printed = printer.print_all(reader.read(from..=to)).await;
+            if reader.metadata().entry_count().is_some_and(|count| count <= to.next().get()) {
                 warn_of_forced_end(&reader);
             }
-            return Ok(());
+            return printed;
         }
 
         let end = reader.last_to_read().await?;
