@@ -1,5 +1,7 @@
 //! Ledgers whose writers have crashed: what reads and operators are told, and `ledger recover --abandoned`.
 
+use std::fs;
+
 use inkfast::{Config, CreateOptions, Replication};
 use serde_json::{Value, json};
 
@@ -236,6 +238,11 @@ fn a_failed_recovery_leaves_an_abandoned_ledger() {
     let listed = run_json(&cluster.cli, &["ledger", "list", "--state", "abandoned"]);
     assert_eq!(column(&listed, "ledger"), json!([ledger]));
 
+    wait_until("the dry run knows that the bookies are down", || {
+        let preview = cluster.cli.run(&["ledger", "recover", &ledger.to_string(), "--dry-run"]);
+        preview.stderr.contains("the recovery of 1 ledger may fail")
+    });
+
     // `--all` recovers the ledgers in recovery, and no other abandoned ones.
     cluster.bookies[..2].iter_mut().for_each(Daemon::restart);
     assert_eq!(run_json(&cluster.cli, &["ledger", "recover", "--all"])["closed"], 1);
@@ -243,7 +250,7 @@ fn a_failed_recovery_leaves_an_abandoned_ledger() {
 
 #[test]
 fn a_bookie_that_an_open_ledger_needs_is_protected_at_a_terminal() {
-    let cluster = Cluster::start(4);
+    let mut cluster = Cluster::start(4);
     let writer =
         cluster.cli.writer(&["--ensemble", "4", "--write-quorum", "2", "--ack-quorum", "2"]);
     let bookie = cluster.bookies[0].address.to_string();
@@ -253,6 +260,16 @@ fn a_bookie_that_an_open_ledger_needs_is_protected_at_a_terminal() {
         let (status, printed) = cluster.cli.run_at_terminal(args);
         assert!(status == Some(1) && printed.contains(&harm), "{printed}");
     }
+
+    // A bookie that is only slow is protected too.
+    let config = fs::read_to_string(cluster.home().join("client.toml")).unwrap();
+    let guarded = cluster.home().join("guarded.toml");
+    fs::write(&guarded, format!("guard_scripts = true\n{config}")).unwrap();
+    cluster.bookies[0].process().signal(Signal::Stop);
+    let mut command = Cli::new(cluster.home(), guarded).start(&read_only);
+    command.wait_for_log("is registered, but does not respond");
+    cluster.bookies[0].process().signal(Signal::Continue);
+    assert!(command.wait().expect_failure(1).contains(&harm));
 
     let scripted = cluster.cli.run(&read_only);
     assert!(scripted.status == Some(0) && scripted.stderr.contains(&harm), "{scripted}");

@@ -17,6 +17,7 @@ mod loss;
 mod read;
 mod recover;
 mod recover_many;
+mod recoverability;
 mod scan;
 mod write;
 mod writer_lookup;

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::loss;
 use super::recover_many::{RecoverMany, Selection};
+use super::recoverability::warn_if_unrecoverable;
 use super::writer_lookup::writer_of;
 use crate::advice::for_advice;
 use crate::error::CommandError;
@@ -128,6 +129,7 @@ async fn preview(client: &Client, id: LedgerId, output: &Output) -> Result<(), C
     let metadata = client.ledger_metadata(id).await?;
     let mut ledger = LedgerView::new(&metadata);
     ledger.writer = writer_of(client, &metadata).await.map(WriterView::from);
+    warn_if_unrecoverable(client, [&metadata]).await;
     let would_recover = metadata.entry_count().is_none();
     Ok(output.print(&Preview { dry_run: true, would_recover, ledger })?)
 }

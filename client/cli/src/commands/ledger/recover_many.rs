@@ -11,6 +11,7 @@ use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::recoverability::warn_if_unrecoverable;
 use super::scan::{Scan, denial, warn_of_empty_namespace};
 use crate::error::CommandError;
 use crate::output::{Format, Output, Progress, note, print_line};
@@ -89,6 +90,9 @@ impl RecoverMany {
         self.check_permission(client).await?;
         warn_of_empty_namespace(client, self.namespace.as_deref()).await;
         let Found { selected, left_open } = self.select(client).await?;
+        if self.dry_run {
+            warn_if_unrecoverable(client, selected.values()).await;
+        }
         let mut ledgers = Vec::new();
         let progress = Progress::bar("recovering ledgers");
         let mut recoveries = stream::iter(selected.values())
