@@ -116,6 +116,10 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "N%")]
     #[serde(deserialize_with = "loss_limit")]
     loss_limit: Option<LossLimit>,
+    // A bookie can start with the operator's `client.toml`, so it ignores this key of that file.
+    #[arg(skip)]
+    #[serde(rename = "guard_scripts")]
+    _guard_scripts: bool,
     /// The HTTP address for metrics, health checks, cluster status and the web console, host:port.
     /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
@@ -165,6 +169,7 @@ impl BookieSettings {
             http_host: or_list(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
             worker_threads: self.worker_threads.or(file.worker_threads),
+            _guard_scripts: false,
         })
     }
 
