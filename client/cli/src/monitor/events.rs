@@ -50,7 +50,8 @@ enum Change {
         epoch: u64,
     },
     /// The writer of a ledger has replaced the `removed` bookies with the `added` ones.
-    EnsembleChange {
+    #[serde(rename = "ensemble_change")]
+    Replacement {
         ledger: u64,
         removed: Vec<NamedBookie>,
         added: Vec<NamedBookie>,
@@ -132,7 +133,7 @@ fn ensemble_changes(previous: &ClusterScan, scan: &ClusterScan) -> Vec<Change> {
         }
         let before = BTreeSet::from_iter(earlier.current_bookies());
         let now = BTreeSet::from_iter(ledger.current_bookies());
-        changes.push(Change::EnsembleChange {
+        changes.push(Change::Replacement {
             ledger: ledger.id().get(),
             removed: before.difference(&now).map(named).collect(),
             added: now.difference(&before).map(named).collect(),
