@@ -199,9 +199,11 @@ tests:
       - series: 'inkfast_cluster_unreadable_ledgers{instance="m1"}'
         values: 0 5 5 0 0 0 0 0 0 0
       - series: 'inkfast_cluster_unwritable_ledgers{instance="m1"}'
-        values: 0 0 0 0 1 1 0 0 0 0
+        values: 0 0 0 0 1 1 0 0 0 1 1 1
       - series: 'inkfast_cluster_unrecoverable_ledgers{instance="m1"}'
         values: 0 0 0 0 0 0 0 2 2 0
+      - series: 'inkfast_cluster_unhealthy{instance="m1"}'
+        values: 0 1 1 0 1 1 0 1 1 0 0 0
     alert_rule_test:
       - eval_time: 2m
         alertname: InkfastLedgersUnavailable
@@ -224,7 +226,7 @@ tests:
             exp_annotations:
               summary: Ledgers cannot be read, written or recovered
               description: Run `inkfast status`, which names the ledgers and the bookies that they need.
-      - eval_time: 9m
+      - eval_time: 11m
         alertname: InkfastLedgersUnavailable
         exp_alerts: []
   - name: two bookies are writable
@@ -259,7 +261,8 @@ tests:
               summary: b1 does not accept writes in d
               description: >-
                 Run `inkfast bookie show ADDR` for the reason. Free disk space, or fix the storage, and the bookie resumes
-                automatically. Replace a disk only if it keeps failing while the other bookies are healthy.
+                unless its file system needs a new mount. Replace a disk only if it keeps failing while the other bookies
+                are healthy.
       - eval_time: 7m
         alertname: InkfastBookieReadOnly
         exp_alerts: []

@@ -30,10 +30,12 @@ groups:
           summary: "{{ $value }} logs cannot be taken over"
           description: If their writers fail, no standby can continue. `inkfast status` names the logs and the cause.
       - alert: InkfastLedgersUnavailable
+        # An unwritable ledger that nobody writes leaves the cluster healthy.
         expr: >
-          max by (cluster, namespace, job) (inkfast_cluster_unreadable_ledgers) > 0
+          (max by (cluster, namespace, job) (inkfast_cluster_unreadable_ledgers) > 0
           or max by (cluster, namespace, job) (inkfast_cluster_unwritable_ledgers) > 0
-          or max by (cluster, namespace, job) (inkfast_cluster_unrecoverable_ledgers) > 0
+          or max by (cluster, namespace, job) (inkfast_cluster_unrecoverable_ledgers) > 0)
+          and max by (cluster, namespace, job) (inkfast_cluster_unhealthy) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -93,7 +95,8 @@ groups:
           summary: "{{ $labels.instance }} does not accept writes in {{ $labels.directory }}"
           description: >-
             Run `inkfast bookie show ADDR` for the reason. Free disk space, or fix the storage, and the bookie resumes
-            automatically. Replace a disk only if it keeps failing while the other bookies are healthy.
+            unless its file system needs a new mount. Replace a disk only if it keeps failing while the other bookies
+            are healthy.
       - alert: InkfastDiskNearlyFull
         expr: >
           inkfast_bookie_free_bytes / inkfast_bookie_capacity_bytes < 0.1

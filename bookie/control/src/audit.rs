@@ -151,7 +151,7 @@ pub(crate) async fn run(
             bookies.add(joined);
         }
 
-        let roster = bookies.roster();
+        let roster = bookies.serving_roster();
         for versioned in ledgers {
             observe(&versioned.value);
             let to_ask = bookies_to_ask(bookies, &versioned);
@@ -240,7 +240,8 @@ pub(crate) async fn verify(
         if metadata.entry_count().is_none() {
             findings.open_ends.insert(metadata.ledger, end);
             let report_of = |bookie| writer_reports.get(&bookie).copied();
-            findings.open.add(metadata, writers::judge_for_operator(metadata, &roster, report_of));
+            let writer = writers::judge_for_operator(metadata, &roster, report_of);
+            findings.open.add(metadata, writer, &in_limbo);
             if !in_limbo.is_empty() {
                 let reported = ReportedLedger { metadata: metadata.clone(), progress };
                 findings.in_limbo.push(LedgerInLimbo { reported, bookies: in_limbo });
@@ -267,7 +268,7 @@ pub(crate) async fn verify(
         }
     }
 
-    let roster = bookies.roster();
+    let roster = bookies.serving_roster();
     for (ledger, _) in unverified {
         findings.unreadable.observe(bookies, &roster, ledger);
     }

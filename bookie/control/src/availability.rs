@@ -89,10 +89,11 @@ pub fn of_ledger(
     worst
 }
 
-/// Judges the end of an open ledger by the roster alone.
+/// Judges the end of an open ledger. A replica that only lags can still be fenced, and tell what it lacks.
 pub(crate) fn of_end(roster: &Roster, open: &OpenLedger) -> End {
     let entries = if open.is_in_recovery { Entries::InRecovery } else { Entries::Open };
-    let availability = judge(roster, open.rule, &open.fragment, &entries, &|_| false);
+    let is_in_limbo = |bookie| open.in_limbo.contains(&bookie);
+    let availability = judge(roster, open.rule, &open.fragment, &entries, &is_in_limbo);
     availability.end.expect("the last fragment of an open ledger has no fixed end")
 }
 

@@ -226,6 +226,13 @@ impl Bookies {
         Roster { bookies: self.iter().map(corrected).collect(), repair: self.repair }
     }
 
+    /// Like [`roster`](Self::roster), but a bookie that [may serve nothing](Bookie::is_out) does not run either. Ledgers
+    /// are judged with this roster.
+    pub fn serving_roster(&self) -> Roster {
+        let is_out = |id| self.get(id).is_some_and(Bookie::is_out);
+        self.roster().with(|id, entry| entry.is_running &= !is_out(id))
+    }
+
     /// Returns the under-replicated ledgers, each with the bookies that are not available or are missing entries.
     pub fn under_replicated(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
         let mut ledgers = BTreeMap::<_, BTreeSet<_>>::new();
@@ -373,6 +380,17 @@ impl Bookie {
         !self.entry.is_running || self.unresponsive.is_some()
     }
 
+    /// Returns whether a disk of the bookie hangs, has failed or is missing. The bookie does not say which ledgers that
+    /// concerns.
+    pub(crate) const fn has_disk_fault(&self) -> bool {
+        !self.faults.is_empty() && !self.is_only_corrupt
+    }
+
+    /// Returns whether the bookie is down, or has a fault of a disk.
+    pub const fn is_out(&self) -> bool {
+        self.is_down() || self.has_disk_fault()
+    }
+
     /// Returns whether the bookie is up, and has reported no fault.
     const fn serves_replicas(&self) -> bool {
         !self.is_down() && self.faults.is_empty()
@@ -385,9 +403,7 @@ impl Bookie {
 
     /// Returns whether the bookie can be chosen for new ledgers.
     pub const fn is_writable(&self) -> bool {
-        !self.is_down()
-            && (self.faults.is_empty() || self.is_only_corrupt)
-            && self.entry.is_writable()
+        !self.is_out() && self.entry.is_writable()
     }
 
     /// Returns an upper bound on the missing payload bytes.

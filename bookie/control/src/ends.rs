@@ -24,6 +24,8 @@ pub struct OpenLedger {
     /// The log that the ledger is a segment of.
     pub(crate) log: Option<String>,
     pub(crate) is_in_recovery: bool,
+    /// The bookies that may have lost entries with a disk, as far as an audit has asked them.
+    pub(crate) in_limbo: BTreeSet<BookieId>,
     pub(crate) rule: Rule,
     /// The fragment that may still grow.
     pub(crate) fragment: Fragment,
@@ -67,6 +69,7 @@ impl OpenLedger {
             writer: ledger.writer,
             log: ledger.log.clone(),
             is_in_recovery: ledger.state == LedgerState::InRecovery,
+            in_limbo: BTreeSet::new(),
             rule: Rule::of(ledger),
             fragment: ledger.last_fragment().clone(),
         })

@@ -154,7 +154,7 @@ impl Runner {
         or("harmless", harms.chain(flags).collect())
     }
 
-    /// `repairs [after=SECONDS] [returned=BOOKIE] [failures=COUNT]`: what each running bookie repairs, in order, after
+    /// `repairs [after=SECONDS] [returned=BOOKIE] [failures=COUNT] [urgencies]`: what each running bookie repairs, in order, after
     /// COUNT failed attempts. The watched roster does not know yet that a bookie has returned.
     fn repairs(&mut self, command: &Command) -> Vec<String> {
         self.now += Duration::from_secs(option(command, "after").unwrap_or(0));
@@ -191,7 +191,12 @@ impl Runner {
                     planned
                 };
                 (0..option(command, "failures").unwrap_or(0)).for_each(|_: u32| drop(attempt()));
-                let plan = match attempt() {
+                let planned = attempt();
+                if positional(command).any(|flag| flag == "urgencies") {
+                    lines.push(format!("ledger {id}: urgency {}", planned.0.urgency));
+                    continue;
+                }
+                let plan = match planned {
                     (intent, Ok(())) => intent.moves.iter().map(describe).collect(),
                     (_, Err(error)) => vec![error.to_string()],
                 };

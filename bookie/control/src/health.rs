@@ -31,6 +31,7 @@ use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
+use inkfast_text::shell::CommandLine;
 use tokio::time::Instant;
 
 use crate::bookies::{Bookie, Bookies};
@@ -441,6 +442,12 @@ async fn of_incomplete(
         sample.describe("ledger")?,
         up_to(incomplete.values().sum()),
     );
+    let is_stuck =
+        |it: &&Bookie| !it.is_down() && it.entry.is_read_only && !it.incomplete.is_empty();
+    if let Some(read_only) = bookies.iter().find(is_stuck) {
+        let command = CommandLine::new("bookie read-only").arg(read_only.name()).arg("off");
+        text.push_str(&format!("; a read-only bookie cannot catch up until you run `{command}`"));
+    }
     if open.abandoned().any(|ledger| incomplete.contains_key(&ledger)) {
         text.push_str(
             "; an open ledger without a writer cannot be completed until it is recovered: ",

@@ -1,8 +1,8 @@
 //! The open ledgers of a scan, and which of them have lost their writer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
 use crate::ends::OpenLedger;
 use crate::writers::Writer;
@@ -12,9 +12,15 @@ use crate::writers::Writer;
 pub struct OpenLedgers(BTreeMap<LedgerId, (OpenLedger, Writer)>);
 
 impl OpenLedgers {
-    /// Adds a ledger unless it is closed.
-    pub(crate) fn add(&mut self, metadata: &LedgerMetadata, writer: Writer) {
-        if let Some(open) = OpenLedger::of(metadata) {
+    /// Adds a ledger unless it is closed, with the bookies that have reported it to be in limbo.
+    pub(crate) fn add(
+        &mut self,
+        metadata: &LedgerMetadata,
+        writer: Writer,
+        in_limbo: &BTreeSet<BookieId>,
+    ) {
+        if let Some(mut open) = OpenLedger::of(metadata) {
+            open.in_limbo.clone_from(in_limbo);
             self.0.insert(metadata.ledger, (open, writer));
         }
     }

@@ -14,12 +14,12 @@ use crate::bookies::Bookies;
 pub(crate) struct Unreadable {
     /// Each ledger with its log.
     ledgers: BTreeMap<LedgerId, Option<String>>,
-    /// The bookies that were down at the end of the scan.
-    down: BTreeSet<BookieId>,
+    /// The bookies that were down or had a fault of a disk at the end of the scan.
+    out: BTreeSet<BookieId>,
 }
 
 impl Unreadable {
-    /// Adds a ledger if it is unreadable with `roster`, the corrected roster of `bookies`.
+    /// Adds a ledger if it is unreadable with `roster`, the serving roster of `bookies`.
     pub(crate) fn observe(&mut self, bookies: &Bookies, roster: &Roster, ledger: &LedgerMetadata) {
         let is_incomplete = |id| {
             bookies.get(id).is_some_and(|bookie| bookie.incomplete.contains_key(&ledger.ledger))
@@ -38,9 +38,9 @@ impl Unreadable {
         self.ledgers.extend(other.ledgers);
     }
 
-    /// Notes which bookies are down, after all ledgers were observed.
+    /// Notes which bookies are out, after all ledgers were observed.
     pub(crate) fn finish(&mut self, bookies: &Bookies) {
-        self.down = bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
+        self.out = bookies.iter().filter(|it| it.is_out()).map(|it| it.id).collect();
     }
 
     /// Returns the ledgers with their logs, except those of a bookie that has returned or left since the scan.
@@ -48,17 +48,17 @@ impl Unreadable {
         &'a self,
         bookies: &'a Bookies,
     ) -> impl Iterator<Item = (LedgerId, Option<&'a str>)> {
-        let (still_down, returned): (Vec<_>, Vec<_>) =
-            self.down.iter().filter_map(|id| bookies.get(*id)).partition(|it| it.is_down());
+        let (still_out, returned): (Vec<_>, Vec<_>) =
+            self.out.iter().filter_map(|id| bookies.get(*id)).partition(|it| it.is_out());
         let remaining = self.ledgers.iter().filter(move |(ledger, _)| {
-            still_down.iter().any(|bookie| bookie.has_replica_of(**ledger))
+            still_out.iter().any(|bookie| bookie.has_replica_of(**ledger))
                 && !returned.iter().any(|bookie| bookie.has_replica_of(**ledger))
         });
         remaining.map(|(ledger, log)| (*ledger, log.as_deref()))
     }
 
-    /// Returns whether the scan has judged the ledgers without every bookie in use that is down now.
+    /// Returns whether the scan has judged the ledgers without every bookie in use that is out now.
     pub(crate) fn covers_outage(&self, bookies: &Bookies) -> bool {
-        bookies.in_use().all(|bookie| !bookie.is_down() || self.down.contains(&bookie.id))
+        bookies.in_use().all(|bookie| !bookie.is_out() || self.out.contains(&bookie.id))
     }
 }

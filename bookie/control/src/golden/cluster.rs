@@ -191,7 +191,9 @@ impl Cluster {
     }
 
     pub(super) fn open(&self) -> OpenLedgers {
-        let roster = self.bookies().roster();
+        let bookies = self.bookies();
+        let roster = bookies.roster();
+        let in_limbo = bookies.iter().filter(|it| it.is_refilling).map(|it| it.id).collect();
         let mut open = OpenLedgers::default();
         for ledger in &self.ledgers {
             let report = if self.abandoned.contains(&ledger.ledger) {
@@ -199,7 +201,7 @@ impl Cluster {
             } else {
                 Report::Connected
             };
-            open.add(ledger, judge_for_operator(ledger, &roster, |_| Some(report)));
+            open.add(ledger, judge_for_operator(ledger, &roster, |_| Some(report)), &in_limbo);
         }
         open
     }
@@ -208,7 +210,7 @@ impl Cluster {
         let bookies = self.bookies();
         let mut unreadable = Unreadable::default();
         for ledger in &self.ledgers {
-            unreadable.observe(&bookies, &bookies.roster(), ledger);
+            unreadable.observe(&bookies, &bookies.serving_roster(), ledger);
         }
         unreadable.finish(&bookies);
         unreadable

@@ -47,7 +47,7 @@ pub(crate) fn find(
     let roster = bookies.roster();
     let blocked = Blocked::find(bookies, &roster, logs);
     let outage = Outage::find(members, bookies, &blocked.by_outage);
-    let unavailable = unavailable::find(bookies, &roster, open, unreadable);
+    let unavailable = unavailable::find(bookies, open, unreadable);
 
     // The members that are down together with a rack are named in the finding about the outage.
     let mut findings = members.findings_except(&outage.members);

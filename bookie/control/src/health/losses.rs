@@ -129,8 +129,7 @@ fn is_known_to_lack(
     let Some(progress) = reported.progress.get(&id) else { return false };
 
     // The entries may be on a disk that hangs, or is not mounted.
-    let has_disk_fault = !bookie.faults.is_empty() && !bookie.is_only_corrupt;
-    if has_disk_fault || !progress.is_missing {
+    if bookie.has_disk_fault() || !progress.is_missing {
         return false;
     }
     let is_first_missing = *range == (progress.complete_below..=progress.complete_below);

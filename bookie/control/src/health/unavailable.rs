@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use inkfast_catalog::roster::Roster;
 use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_text::shell::CommandLine;
 
@@ -52,19 +51,15 @@ impl Unavailable {
 }
 
 /// Judges the ledgers of a scan by the current state of the bookies.
-pub(super) fn find(
-    bookies: &Bookies,
-    roster: &Roster,
-    open: &OpenLedgers,
-    scanned: &Unreadable,
-) -> Found {
+pub(super) fn find(bookies: &Bookies, open: &OpenLedgers, scanned: &Unreadable) -> Found {
+    let roster = bookies.serving_roster();
     let mut ledgers = Unavailable::default();
     let mut unreadable = Affected::default();
-    let down: Vec<_> = bookies.iter().filter(|bookie| bookie.is_down()).collect();
+    let out: Vec<_> = bookies.iter().filter(|bookie| bookie.is_out()).collect();
     for (ledger, log) in scanned.remaining(bookies) {
         ledgers.unreadable.insert(ledger);
         unreadable.ledgers.add_ledger(ledger, log);
-        let holders = down.iter().filter(|bookie| bookie.has_replica_of(ledger));
+        let holders = out.iter().filter(|bookie| bookie.has_replica_of(ledger));
         unreadable.needed.extend(holders.map(|bookie| bookie.id));
     }
 
@@ -73,13 +68,15 @@ pub(super) fn find(
     let mut unwritable = Affected::default();
     let mut has_stopped_writer = false;
     let mut without_successor = BTreeMap::<_, Sample>::new();
-    let mut failover = Failover::new(roster.clone());
+    let mut failover = Failover::new(bookies.roster());
     for (open, writer) in open.iter().filter(|(open, _)| !open.is_outdated(bookies)) {
-        let end = availability::of_end(roster, open);
-        can_fence_all &= end.can_fence;
-        if !end.can_recover {
+        let end = availability::of_end(&roster, open);
+        // Without an outage, only bookies in limbo can block a recovery. The search for lost ends judges that.
+        let has_outage = open.fragment.ensemble.iter().any(|id| !roster.is_running(*id));
+        if has_outage && !end.can_recover {
+            can_fence_all &= end.can_fence;
             ledgers.unrecoverable.insert(open.id);
-            unrecoverable.add(open, bookies, Bookie::is_down);
+            unrecoverable.add(open, bookies, Bookie::is_out);
         }
 
         if end.can_write == Some(false) {
@@ -115,9 +112,11 @@ pub(super) fn find(
 }
 
 fn of_unreadable(affected: &Affected, bookies: &Bookies) -> Option<Finding> {
+    // A bookie with a fault may still serve the ledgers of its other disks.
+    let is_certain = affected.needed(bookies).all(Bookie::is_down);
+    let effect = if is_certain { "cannot be read or re-replicated" } else { "may be unreadable" };
     let text = format!(
-        "some entries of {} have no complete replica without {}, so they cannot be read or re-replicated: {}; \
-         {IF_LOST}",
+        "some entries of {} {effect} without {}: {}; {IF_LOST}",
         affected.ledgers.describe("ledger")?,
         affected.name_needed(bookies),
         affected.remedies(bookies).join(", or "),
@@ -144,7 +143,7 @@ fn of_unrecoverable(
     Some(Finding::unhealthy(Code::LedgerRecoveryBlocked, text).about(&affected.ledgers))
 }
 
-/// Describes the ledgers without an ack quorum. That is only a warning once all their writers are gone.
+/// Describes the ledgers without an ack quorum. That is only a warning if their bookies are up, and their writers gone.
 fn of_unwritable(affected: &Affected, bookies: &Bookies, has_writer: bool) -> Option<Finding> {
     let text = format!(
         "appends to {} have no ack quorum without {}: {}, or {ADD_SPARE}",
@@ -152,7 +151,7 @@ fn of_unwritable(affected: &Affected, bookies: &Bookies, has_writer: bool) -> Op
         affected.name_needed(bookies),
         affected.remedies(bookies).join(", or "),
     );
-    let finding = if has_writer {
+    let finding = if has_writer || affected.needed(bookies).any(Bookie::is_out) {
         Finding::unhealthy(Code::LedgerUnwritable, text)
     } else {
         let text = format!("{text}; no writer is left, so also {RECOVER_ABANDONED}");
@@ -197,7 +196,9 @@ impl Affected {
             let command = CommandLine::new("bookie read-only").arg(read_only.name()).arg("off");
             remedies.push(format!("run `{command}`"));
         }
-        if let Some(faulty) = first(|it| !it.is_down() && !it.entry.is_withdrawn()) {
+        if let Some(faulty) =
+            first(|it| !it.is_down() && (it.has_disk_fault() || !it.entry.is_withdrawn()))
+        {
             let command = CommandLine::new("bookie show").arg(faulty.name());
             remedies.push(format!("fix what `{command}` reports"));
         }

@@ -256,7 +256,9 @@ impl Due {
         failed: &BTreeSet<BookieId>,
     ) -> (Intent, Result<(), Error>) {
         // A repair that has failed may fail again, so it gets the lowest urgency and does not delay other ledgers.
-        let urgency = if before.failure().is_none() { self.urgency } else { URGENCY_MIN };
+        // But a last replica must not wait for all others because one target had no room.
+        let keeps_urgency = before.failure().is_none() || self.urgency == URGENCY_ONE_LEFT;
+        let urgency = if keeps_urgency { self.urgency } else { URGENCY_MIN };
         let kept = before.moves.iter().filter(|it| before.urgency > 0 && it.failure().is_none());
         let mut intent = Intent { moves: kept.cloned().collect(), urgency, rebalance_bytes: None };
         intent.prune(ledger);

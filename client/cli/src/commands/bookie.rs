@@ -197,8 +197,8 @@ impl BookieCommand {
                 output.print(&impact)?;
                 if impact.is_harmful() {
                     return Err(CommandError::Failed(
-                        "ledgers would become unavailable: drain the bookies first, or stop them \
-                         one at a time"
+                        "ledgers would become unavailable: stop fewer bookies at once, or add a bookie \
+                         and drain these first"
                             .to_owned(),
                     ));
                 }

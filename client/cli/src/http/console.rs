@@ -23,9 +23,9 @@
 //!   ledger that is not open in both. A sample adds at most five takeovers and five ensemble changes.
 //!
 //! # States
-//! * `unavailable`: all bookies of one of the log's segments are down, so it can be neither read nor repaired.
+//! * `unavailable`: some records of the log have no complete replica on a running bookie.
 //! * `no failover`: the log could not be taken over now. Its page gives the reason.
-//! * `abandoned`: the ledger is open, and its bookies have stated that no writer is connected.
+//! * `abandoned`: the ledger is in recovery, or its bookies have stated that no writer is connected.
 //! * `unwritable`: the ledger is open, and a writer would have no ack quorum, even with spare bookies.
 //! * `Outdated`: the last sample was healthy, but the next scan of the ledgers is overdue.
 //! * `unresponsive`: a registered bookie did not report its load within 1 s. It is `down` once its registration

@@ -39,7 +39,7 @@ impl ImpactView {
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
         let catalog = client.catalog();
         let audited = audited_bookies(client).await?;
-        let before = audited.roster();
+        let before = audited.serving_roster();
         let after = before.with(|id, entry| entry.is_running &= !bookies.contains(&id));
         // For each under-replicated ledger, this has the bookies that are down or missing entries already.
         let mut unproven_by_ledger = audited.unproven();
