@@ -18,7 +18,7 @@ JVM_OPTIONS = [
     *["-XX:+UseG1GC", "-XX:MaxGCPauseMillis=10", "-XX:+ParallelRefProcEnabled", "-XX:+DisableExplicitGC"],
 ]
 # The journal, the threads and the storage are tuned for production, mostly as in Apache Pulsar. The journal waits up
-# to 1 ms for a group of entries, which also delays a single one.
+# to 1 ms for a group of entries. That would also delay a single one, so single appends get a cluster of their own.
 BOOKIE_SETTINGS = {
     "allowLoopback": "true",
     "listeningInterface": "lo",
@@ -66,7 +66,9 @@ def build() -> str:
     return build_client("bookkeeper")
 
 
-async def start(supervisor: Supervisor, home: Path, bookie_count: int = 3) -> BookKeeper:
+async def start(
+    supervisor: Supervisor, home: Path, bookie_count: int = 3, *, for_single_appends: bool = False
+) -> BookKeeper:
     java = ["java", *JVM_OPTIONS, "-cp", build()]
     port, *bookie_ports = free_ports(1 + bookie_count)
     zookeeper = {
@@ -85,6 +87,7 @@ async def start(supervisor: Supervisor, home: Path, bookie_count: int = 3) -> Bo
         settings = {
             "metadataServiceUri": metadata,
             "bookiePort": bookie_port,
+            "journalFlushWhenQueueEmpty": "true" if for_single_appends else "false",
             "journalDirectories": home / f"journal-{number}",
             "ledgerDirectories": home / f"ledgers-{number}",
         }

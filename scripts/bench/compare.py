@@ -67,6 +67,9 @@ async def measure(
     for number in range(rounds):
         for system in systems[:: -1 if number % 2 else 1]:
             for load in APPENDS:
+                # The journal's wait for a group would handicap BookKeeper, so striping.py compares single appends.
+                if peer == "bookkeeper" and load.window == 1:
+                    continue
                 if measured := await system.append(load, seconds):
                     save(Sample(peer, system.name, load.title, *measured))
             await system.settle()

@@ -34,8 +34,8 @@ ENTRY_BYTES = 1024
 SUSTAINED = [
     Appends("Appends of 1 KiB, 1,000 in flight", ENTRY_BYTES, 1000, quorums=Quorums(5, 3, 2)),
     Appends("Appends of 1 KiB, 1,000 in flight", ENTRY_BYTES, 1000, quorums=Quorums(3, 3, 2)),
-    Appends("Appends of 1 KiB, 1 in flight", ENTRY_BYTES, 1, quorums=Quorums(3, 3, 2)),
 ]
+SINGLE = Appends("Appends of 1 KiB, 1 in flight", ENTRY_BYTES, 1, quorums=Quorums(3, 3, 2))
 SUSTAINED_SECONDS = 30
 READ_ENTRIES = 128 << 10
 # A fault happens this many seconds after the start of a load.
@@ -161,10 +161,12 @@ class Table:
         print(flush=True)
 
 
-async def start_systems(supervisor: Supervisor, home: Path, inkfast: Path) -> list[Ledgers]:
+async def start_systems(
+    supervisor: Supervisor, home: Path, inkfast: Path, *, for_single_appends: bool = False
+) -> list[Ledgers]:
     ours = InkfastCluster(supervisor, home, inkfast)
     await ours.deploy(BOOKIES)
-    theirs = await bookkeeper_cluster.start(supervisor, home, BOOKIES)
+    theirs = await bookkeeper_cluster.start(supervisor, home, BOOKIES, for_single_appends=for_single_appends)
     writer = await start_bookkeeper_writer(supervisor, theirs)
     return [InkfastLedgers(ours), BookKeeperLedgers(supervisor, theirs, writer)]
 
@@ -175,9 +177,9 @@ async def seconds_for(action: Callable[[int], Awaitable[None]], ledger: int) -> 
     return time.monotonic() - start
 
 
-async def measure_sustained_rates(systems: list[Ledgers], rounds: int) -> None:
+async def measure_sustained_rates(systems: list[Ledgers], loads: list[Appends], rounds: int) -> None:
     table = Table(f"Entries/s over {SUSTAINED_SECONDS} s", systems)
-    for load in SUSTAINED:
+    for load in loads:
         for system in systems * rounds:
             rate, _ = await system.cluster.append(load, SUSTAINED_SECONDS)
             table.add(load.title, load.quorums, system, rate)
@@ -231,12 +233,17 @@ def main() -> None:
 
     async def rates(supervisor: Supervisor, home: Path) -> None:
         systems = await start_systems(supervisor, home, inkfast)
-        await measure_sustained_rates(systems, arguments.rounds)
+        await measure_sustained_rates(systems, SUSTAINED, arguments.rounds)
         await measure_rates(systems, arguments.rounds, arguments.seconds)
+
+    async def single_appends(supervisor: Supervisor, home: Path) -> None:
+        systems = await start_systems(supervisor, home, inkfast, for_single_appends=True)
+        await measure_sustained_rates(systems, [SINGLE], arguments.rounds)
 
     async def failures(supervisor: Supervisor, home: Path) -> None:
         await measure_failures(await start_systems(supervisor, home, inkfast), arguments.rounds)
 
+    supervise_in_new_directory(single_appends)
     supervise_in_new_directory(rates)
     # The failures get new clusters, because BookKeeper deletes the entry logs of the earlier loads minutes later, and
     # that stalls the disk of both systems.
