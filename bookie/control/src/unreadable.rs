@@ -16,6 +16,8 @@ pub(crate) struct Unreadable {
     ledgers: BTreeMap<LedgerId, Option<String>>,
     /// The bookies that were down or had a fault of a disk at the end of the scan.
     out: BTreeSet<BookieId>,
+    /// The fewest complete replicas on running bookies that any entry has. `None` if there is no entry.
+    fewest_replicas: Option<usize>,
 }
 
 impl Unreadable {
@@ -25,6 +27,7 @@ impl Unreadable {
             bookies.get(id).is_some_and(|bookie| bookie.incomplete.contains_key(&ledger.ledger))
         };
         for (fragment, availability) in availability::of_fragments(roster, ledger, is_incomplete) {
+            self.lower_fewest_replicas(Some(availability.replicas));
             // Incomplete replicas may complete each other, so they alone prove nothing. The search for losses judges
             // them by their entries.
             let has_outage = fragment.ensemble.iter().any(|id| !roster.is_running(*id));
@@ -36,6 +39,11 @@ impl Unreadable {
 
     pub(crate) fn extend(&mut self, other: Self) {
         self.ledgers.extend(other.ledgers);
+        self.lower_fewest_replicas(other.fewest_replicas);
+    }
+
+    fn lower_fewest_replicas(&mut self, replicas: Option<usize>) {
+        self.fewest_replicas = self.fewest_replicas.into_iter().chain(replicas).min();
     }
 
     /// Notes which bookies are out, after all ledgers were observed.
@@ -57,8 +65,10 @@ impl Unreadable {
         remaining.map(|(ledger, log)| (*ledger, log.as_deref()))
     }
 
-    /// Returns whether the scan has judged the ledgers without every bookie in use that is out now.
+    /// Returns whether the bookies that have gone out since the scan are too few to make another ledger unreadable.
     pub(crate) fn covers_outage(&self, bookies: &Bookies) -> bool {
-        bookies.in_use().all(|bookie| !bookie.is_out() || self.out.contains(&bookie.id))
+        let newly_out =
+            bookies.in_use().filter(|it| it.is_out() && !self.out.contains(&it.id)).count();
+        newly_out == 0 || self.fewest_replicas.is_some_and(|fewest| newly_out < fewest)
     }
 }
