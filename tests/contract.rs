@@ -12,7 +12,7 @@ use prost_build::Module;
 use protox::prost_reflect::prost_types::field_descriptor_proto::Label;
 use protox::prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
 use protox::prost_reflect::{
-    DescriptorPool, EnumValueDescriptor, FieldDescriptor, Kind, MessageDescriptor,
+    DescriptorPool, EnumDescriptor, EnumValueDescriptor, FieldDescriptor, Kind, MessageDescriptor,
 };
 
 /// Generates the types again.
@@ -66,42 +66,56 @@ fn generate() -> HashMap<Module, String> {
     config.generate(files.collect()).unwrap()
 }
 
-/// `tests/releases` has the `.proto` files of each release.
+/// `tests/releases/proto` has the `.proto` files of the latest release, which cover all earlier ones.
+///
+/// Suppose that one release has a field 4, and the next one reserves that number instead. The copy then no longer has
+/// the field, but its number must stay reserved. `scripts/release` replaces the copy only after this test has passed.
 #[test]
 fn released_messages_keep_their_fields() {
     let current = compile(&root()).descriptor_pool();
-    let mut released = 0;
-    for folder in fs::read_dir(root().join("tests/releases")).unwrap() {
-        let released_files = compile(&folder.unwrap().path()).descriptor_pool();
-        for message in messages(&released_files) {
-            let name = message.full_name();
-            let kept = current.get_message_by_name(name).unwrap_or_else(|| panic!("no {name}"));
-            for field in message.fields() {
-                let number = field.number();
-                if !kept.reserved_ranges().any(|range| range.contains(&number)) {
-                    let kept = kept.get_field(number).map(|field| declaration(&field));
-                    assert_eq!(
-                        kept,
-                        Some(declaration(&field)),
-                        "{name}: a number is for one field"
-                    );
-                }
-                released += 1;
-            }
-        }
-        for values in released_files.all_enums() {
-            let name = values.full_name();
-            let kept = current.get_enum_by_name(name).unwrap_or_else(|| panic!("no {name}"));
-            for value in values.values() {
-                let number = value.number();
-                if !kept.reserved_ranges().any(|range| range.contains(&number)) {
-                    let kept = kept.get_value(number);
-                    assert_eq!(kept.as_ref().map(EnumValueDescriptor::name), Some(value.name()));
-                }
-            }
+    let released = compile(&root().join("tests/releases/proto")).descriptor_pool();
+    let mut field_count = 0;
+    for message in messages(&released) {
+        let name = message.full_name();
+        let kept = current.get_message_by_name(name).unwrap_or_else(|| panic!("no {name}"));
+        assert_keeps_fields(&message, &kept);
+        field_count += message.fields().len();
+    }
+    for values in released.all_enums() {
+        let name = values.full_name();
+        let kept = current.get_enum_by_name(name).unwrap_or_else(|| panic!("no {name}"));
+        assert_keeps_values(&values, &kept);
+    }
+    assert!(field_count > 100, "the released messages were not found");
+}
+
+fn assert_keeps_fields(released: &MessageDescriptor, current: &MessageDescriptor) {
+    let name = released.full_name();
+    let is_reserved = |number| current.reserved_ranges().any(|range| range.contains(&number));
+    for field in released.fields() {
+        if !is_reserved(field.number()) {
+            let kept = current.get_field(field.number()).map(|field| declaration(&field));
+            assert_eq!(kept, Some(declaration(&field)), "{name}: a number is for one field");
         }
     }
-    assert!(released > 100, "the released messages were not found");
+    for number in released.reserved_ranges().flatten() {
+        assert!(is_reserved(number), "{name}: the number {number} must stay reserved");
+    }
+}
+
+fn assert_keeps_values(released: &EnumDescriptor, current: &EnumDescriptor) {
+    let name = released.full_name();
+    let is_reserved = |number| current.reserved_ranges().any(|range| range.contains(&number));
+    for value in released.values() {
+        if !is_reserved(value.number()) {
+            let kept = current.get_value(value.number());
+            let kept_name = kept.as_ref().map(EnumValueDescriptor::name);
+            assert_eq!(kept_name, Some(value.name()), "{name}: a number is for one value");
+        }
+    }
+    for number in released.reserved_ranges().flatten() {
+        assert!(is_reserved(number), "{name}: the number {number} must stay reserved");
+    }
 }
 
 fn compile(root: &Path) -> protox::Compiler {

@@ -1,5 +1,6 @@
 //! The promises to users of earlier releases: their data opens, and their commands, options and programs
 //! work. `tests/releases` has a folder for each release, made by `scripts/release` and never changed.
+//! That script also adds each release's options to `tests/releases/options.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -191,12 +192,10 @@ fn a_malformed_address_among_valid_ones_is_a_warning() {
 #[test]
 fn commands_and_options_of_earlier_releases_exist() {
     let mut released: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for folder in RELEASES.map(folder) {
-        for line in fs::read_to_string(folder.join("options.txt")).unwrap().lines() {
-            let line = format!(" {line}");
-            let (command, option) = line.split_at(line.find(" -").unwrap());
-            released.entry(command.to_owned()).or_default().extend(flags(option));
-        }
+    for line in include_str!("../releases/options.txt").lines() {
+        let line = format!(" {line}");
+        let (command, option) = line.split_at(line.find(" -").unwrap());
+        released.entry(command.to_owned()).or_default().extend(flags(option));
     }
     assert!(released.len() > 40, "the commands were not found");
     let home = TempDir::new().unwrap();
