@@ -88,6 +88,24 @@ fn the_gate_continues_with_the_steps_that_have_not_passed() {
 }
 
 #[test]
+fn the_record_keeps_only_its_header_and_the_results_of_the_current_version() {
+    let repository = Repository::new();
+    let read = || fs::read_to_string(repository.0.path().join("tests/gate.tsv")).unwrap();
+    let earlier = "version\tstep\n0.9.0\tquick\tfailed\n1.0.0\tseeds\tfailed\n";
+    repository.commit("tests/gate.tsv", earlier);
+    repository.run_gate("--status", 1);
+    assert_eq!(read(), earlier);
+
+    repository.write("target/failing", "docs\n");
+    repository.run_gate("docs", 1);
+    assert_eq!(read(), "version\tstep\n1.0.0\tseeds\tfailed\n1.0.0\tdocs\tfailed\n");
+
+    repository.commit("Cargo.toml", "version = \"1.0.1\"\n");
+    repository.run_gate("docs", 1);
+    assert_eq!(read(), "version\tstep\n1.0.1\tdocs\tfailed\n");
+}
+
+#[test]
 fn the_seeds_that_have_passed_count_until_the_protocol_or_the_version_changes() {
     let repository = Repository::new();
     repository.write("target/failing", "random-seeds\n");
