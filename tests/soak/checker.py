@@ -159,7 +159,7 @@ class History:
         return any(when <= to for _, to in self.restores)
 
     def restored(self, lost_at: float) -> None:
-        """Applies what bookie/control/src/recovery.rs says that a recovery loses, and fences all writers."""
+        """Applies what bookie/control/src/metastore_recovery.rs says that a recovery loses, and fences all writers."""
         self.restores.append((lost_at - MIRROR_LAG, time.monotonic()))
         self.fenced_below = max(self.takeovers, default=-1) + 1
         for cursor in self.cursors.values():

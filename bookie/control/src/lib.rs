@@ -32,7 +32,7 @@
 //! | Moves misplaced replicas | the running bookie with the highest id | [`placement`] |
 //! | Evens out the disk usage | the command | [`rebalance`] |
 //! | Enforces retention policies | the running bookie with the lowest id | [`retention`] |
-//! | Recovers a lost metastore | the command | [`recovery`] |
+//! | Recovers a lost metastore | the command | [`metastore_recovery`] |
 //!
 //! The first three only write intents, through a [`planner`]. No entry passes through them.
 //!
@@ -71,6 +71,7 @@ mod golden;
 pub mod health;
 pub mod listing;
 pub mod logs;
+pub mod metastore_recovery;
 mod open_ledgers;
 pub mod pacer;
 pub mod permissions;
@@ -78,7 +79,6 @@ pub mod placement;
 pub mod planner;
 mod probe;
 pub mod rebalance;
-pub mod recovery;
 pub mod repair;
 pub mod retention;
 pub mod roster;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use inkfast::LedgerMetadata;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Kind, restored};
-use inkfast_control::recovery::Plan;
+use inkfast_control::metastore_recovery::Plan;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::RemoteMetastore;
 use inkfast_metastore_server::{NewMember, prepare_member};

@@ -7,7 +7,7 @@ use inkfast_catalog::LEDGER_IDS;
 use inkfast_catalog::backup::Backup;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
-use inkfast_control::recovery::{Prepared, Request, prepare};
+use inkfast_control::metastore_recovery::{Prepared, Request, prepare};
 use inkfast_disk::{Disk, MemoryDisk};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_metastore_server::{first_number, read_backup};

@@ -8,7 +8,7 @@ use inkfast::internal::LogIdentity;
 use inkfast::{Error, LedgerMetadata, Log};
 use inkfast_archive::internal::UsedIds;
 use inkfast_catalog::CatalogError;
-use inkfast_control::recovery::{Plan, Prepared, Request, prepare};
+use inkfast_control::metastore_recovery::{Plan, Prepared, Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;

@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 use inkfast::{EntryId, Error, LedgerId, LogOptions, Replication};
 use inkfast_control::health::Health;
-use inkfast_control::recovery::Request;
+use inkfast_control::metastore_recovery::Request;
 use inkfast_disk::MemoryDisk;
 use tokio::time::{Duration, sleep};
 

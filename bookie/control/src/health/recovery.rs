@@ -14,7 +14,7 @@ use super::finding::Finding;
 use crate::absence::IF_LOST;
 use crate::bookies::{Bookie, Bookies};
 use crate::logs::Logs;
-use crate::recovery::doubt::{Doubt, Presence, Unsure};
+use crate::metastore_recovery::doubt::{Doubt, Presence, Unsure};
 use crate::text::{Sample, subject};
 
 /// The advice has no addresses, because an outdated metastore lacks the bookies that may have the newest records.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use inkfast::{LogOptions, Retention};
 use inkfast_catalog::backup::{Backup as Settings, SavedLog};
 use inkfast_catalog::guard::describe_acl;
-use inkfast_control::recovery::InForce;
+use inkfast_control::metastore_recovery::InForce;
 use serde::Serialize;
 
 use super::sources::{Backup, Sources, best_of};

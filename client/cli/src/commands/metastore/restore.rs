@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use inkfast_catalog::restored::{fence_writers, note_backup};
-use inkfast_control::recovery::{InForce, Prepared, Report, Request, prepare};
+use inkfast_control::metastore_recovery::{InForce, Prepared, Report, Request, prepare};
 use inkfast_disk::Disks;
 use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, restore};
 use inkfast_wire::Endpoint;

@@ -8,7 +8,7 @@ use inkfast::internal::LogIdentity;
 use inkfast_catalog::LEDGER_IDS;
 use inkfast_catalog::backup::Backup as Settings;
 use inkfast_catalog::mirror::Snapshot;
-use inkfast_control::recovery::SnapshotSummary;
+use inkfast_control::metastore_recovery::SnapshotSummary;
 use inkfast_metastore_server::{BackupContents, BackupSummary, read_backup};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use inkfast_catalog::guard::{describe_acl, describe_limits};
-use inkfast_control::recovery::{InForce, LOST_AND_FOUND, Prepared, Report};
+use inkfast_control::metastore_recovery::{InForce, LOST_AND_FOUND, Prepared, Report};
 use inkfast_control::text::REVIEW;
 use inkfast_text::shell::CommandLine;
 

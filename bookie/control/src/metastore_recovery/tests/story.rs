@@ -11,7 +11,7 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::{BookieId, Replication};
 
 use super::model::{Cluster, log, new_metastore};
-use crate::recovery::Request;
+use crate::metastore_recovery::Request;
 
 /// What happens to a bookie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

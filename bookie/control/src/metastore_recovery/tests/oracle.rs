@@ -8,7 +8,7 @@ use inkfast_protocol::{EntryId, LedgerMetadata};
 use super::driver::Outcome;
 use super::model::{Bookie, Record, ledger, log, new_metastore};
 use super::story::{Case, Fate, Past, Source, Story};
-use crate::recovery::{LOST_AND_FOUND, Report};
+use crate::metastore_recovery::{LOST_AND_FOUND, Report};
 
 /// How a recovery has ended without a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

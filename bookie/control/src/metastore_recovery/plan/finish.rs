@@ -15,17 +15,17 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
 use super::Plan;
-use crate::recovery::Request;
+use crate::metastore_recovery::Request;
 
 impl Plan {
     /// Returns the highest ledger id that the plan or a bookie knows.
-    pub(in crate::recovery) fn highest_ledger(&self) -> u64 {
+    pub(in crate::metastore_recovery) fn highest_ledger(&self) -> u64 {
         let ids = self.ledgers.keys().chain(self.stored.keys());
         ids.max().copied().map_or(0, LedgerId::get)
     }
 
     /// Returns whether the recovery is not a dry run, and risks no loss that the operator has not accepted.
-    pub(in crate::recovery) fn may_proceed(&self, request: &Request) -> bool {
+    pub(in crate::metastore_recovery) fn may_proceed(&self, request: &Request) -> bool {
         !request.is_dry_run && (request.accepts_loss || !self.report.risks_loss())
     }
 
@@ -82,7 +82,7 @@ impl Plan {
     }
 
     /// Reports each log with positions that no segment has. Fails if two segments have the same position.
-    pub(in crate::recovery) fn check_segments(&mut self) -> Result<(), Error> {
+    pub(in crate::metastore_recovery) fn check_segments(&mut self) -> Result<(), Error> {
         for (key, value) in self.snapshot.of_kind(Kind::Log) {
             let log = LogMetadata::decode(value)?;
             let Key::Log(name) = key else { continue };
@@ -120,7 +120,11 @@ impl Plan {
     ///
     /// # Panics
     /// If a writer could continue, an id could be issued again, or a ledger is both kept and reported as deleted.
-    pub(in crate::recovery) fn permit_writing(&mut self, request: &Request, first_number: u64) {
+    pub(in crate::metastore_recovery) fn permit_writing(
+        &mut self,
+        request: &Request,
+        first_number: u64,
+    ) {
         if !self.may_proceed(request) {
             return;
         }

@@ -1,4 +1,5 @@
-//! The cases that the enumeration in `recovery::tests` lacks: moves that no mirror knows, ACLs, and several restores.
+//! The cases that the enumeration in `metastore_recovery::tests` lacks: moves that no mirror knows, ACLs, and several
+//! restores.
 
 use inkfast_catalog::access::{ClientAccess, Grant};
 use inkfast_protocol::log::{LogMetadata, RestoreCause, Segment};
@@ -8,9 +9,11 @@ use prost::Message;
 use uuid::Uuid;
 
 use super::*;
-use crate::recovery::Request;
-use crate::recovery::decide::{Step, decide};
-use crate::recovery::facts::{ClusterInventory, Facts, Peer, Response, Target, WhichMirror};
+use crate::metastore_recovery::Request;
+use crate::metastore_recovery::decide::{Step, decide};
+use crate::metastore_recovery::facts::{
+    ClusterInventory, Facts, Peer, Response, Target, WhichMirror,
+};
 use crate::test_support::open_ledger;
 
 /// The bookie of all test ledgers, and another one.

@@ -21,9 +21,9 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::Plan;
-use crate::recovery::doubt::{Doubt, Presence};
-use crate::recovery::facts::is_older;
-use crate::recovery::undo::Undo;
+use crate::metastore_recovery::doubt::{Doubt, Presence};
+use crate::metastore_recovery::facts::is_older;
+use crate::metastore_recovery::undo::Undo;
 
 /// The findings that can make the end of a log uncertain.
 pub(super) struct GapCauses {

@@ -10,7 +10,7 @@ use inkfast_catalog::{CatalogError, Key, Kind};
 use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
 
 use super::{LOST_AND_FOUND, Links, Plan};
-use crate::recovery::undo::Undo;
+use crate::metastore_recovery::undo::Undo;
 
 /// Logs by their names.
 type Logs = BTreeMap<String, LogMetadata>;

@@ -22,10 +22,10 @@ use inkfast_protocol::rebuild::{follow_moves, label, rebuild, roll_forward};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::{LOST_AND_FOUND, Links, Plan, read_ledger};
-use crate::recovery::facts::{Holdings, is_older};
-use crate::recovery::fate::{self, Evidence, Fate};
-use crate::recovery::standing::{Followed, Standing};
-use crate::recovery::undo::Undo;
+use crate::metastore_recovery::facts::{Holdings, is_older};
+use crate::metastore_recovery::fate::{self, Evidence, Fate};
+use crate::metastore_recovery::standing::{Followed, Standing};
+use crate::metastore_recovery::undo::Undo;
 
 /// The bookies may store ledgers that are missing from the snapshot. This is what the plan needs to know about them to
 /// extend the logs.

@@ -7,10 +7,12 @@ use inkfast_protocol::messages::SurveyResult;
 use inkfast_protocol::{BookieId, EntryId};
 
 use super::model::{Bookie, Cluster};
-use crate::recovery::decide::{Step, decide};
-use crate::recovery::facts::{ClusterInventory, Facts, Need, Peer, Response, Target, WhichMirror};
-use crate::recovery::relocation::Stored;
-use crate::recovery::{Plan, Prepared, Request};
+use crate::metastore_recovery::decide::{Step, decide};
+use crate::metastore_recovery::facts::{
+    ClusterInventory, Facts, Need, Peer, Response, Target, WhichMirror,
+};
+use crate::metastore_recovery::relocation::Stored;
+use crate::metastore_recovery::{Plan, Prepared, Request};
 
 /// What a recovery has done.
 pub(super) struct Outcome {
