@@ -167,7 +167,7 @@ impl Log {
     /// log can still be read, trimmed and deleted. A writer seals its own log with [`LogWriter::seal`].
     /// If the log's last records may be missing, for example after a restore, take the log over first.
     pub async fn seal(&self) -> Result<u64, Error> {
-        self.needing(&[Right::Write], run(self, Seal::after(None)))
+        self.with_permission_hint(&[Right::Write], run(self, Seal::after(None)))
             .await?
             .map_err(|error| self.error(error))
     }
@@ -295,7 +295,7 @@ impl Log {
         }
 
         // The outer error is a failed request, and the inner one is the deletion's own result.
-        self.needing(&[Right::Delete], run(self, Deletion::new()))
+        self.with_permission_hint(&[Right::Delete], run(self, Deletion::new()))
             .await?
             .map_err(|error| self.error(error))
     }
@@ -329,20 +329,27 @@ impl Log {
         self.client.runtime().run(cursors).await
     }
 
-    /// Runs a call that needs one of these permissions. If it is denied, the error advises the first of them, even
-    /// if the call has failed at an earlier read.
+    /// Runs one step of an operation that requires any one of `rights`. If the step is denied, the error names the
+    /// permission that the whole operation requires. The ACLs are read only after a denial.
+    ///
+    /// For example, a trim requires the delete permission, but first reads the log's metadata. For a client without any
+    /// permission, that read is what fails. Its error would advise granting the read permission, which is not enough
+    /// for a trim. This function returns an error that advises the first of `rights` instead.
     #[doc(hidden)]
-    pub async fn needing<T>(
+    pub async fn with_permission_hint<T>(
         &self,
         rights: &[Right],
-        call: impl Future<Output = Result<T, Error>>,
+        step: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let outcome = Box::pin(call).await;
-        if outcome.as_ref().is_err_and(Error::is_permission_denied) {
-            // If the client has none of `rights`, this error replaces that of the call.
+        // The box keeps a large future out of the futures of all callers.
+        let result = Box::pin(step).await;
+        let is_denied = result.as_ref().is_err_and(Error::is_permission_denied);
+        if is_denied {
+            // If the ACLs grant none of `rights`, this check fails with the error that advises the first of them.
+            // If they grant one, or are unavailable, the step's own error is returned below.
             self.confirm_denial(rights).await?;
         }
-        outcome
+        result
     }
 
     /// Fails if the ACLs deny this client a permission. A dry run uses it to predict the real run.

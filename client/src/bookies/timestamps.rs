@@ -134,21 +134,32 @@ impl BookieClocks {
                 None => Arc::clone(&clocks.attempted_at).lock_owned().await,
             };
             if clocks.is_due(*attempted_at) {
-                clocks.read_or_forget(&connections, &bookies).await;
+                clocks.update_reading(&connections, &bookies).await;
                 *attempted_at = Some(Instant::now());
             }
         })
     }
 
-    /// Reads the clocks. After a jump, the old reading is dropped even if that fails: silence is no evidence against
-    /// this machine's clock. A reading that has already shown this clock to be wrong is kept.
-    async fn read_or_forget(&self, connections: &Connections, bookies: &[BookieId]) {
+    /// Updates the cached reading of the bookies' clocks. Discards it if this machine's clock has jumped ahead since
+    /// that reading, and no new one can be taken.
+    ///
+    /// Suppose that the cached reading says 12:00, and this machine's clock jumps from 12:00 to 15:00. Either the clock
+    /// is now wrong, or the machine was suspended and the reading is three hours behind. Only a new reading can decide.
+    /// Without one, this machine's clock is trusted, because the old reading could backdate records by three hours.
+    ///
+    /// If the clock has not jumped, there is only one attempt, and a failure keeps the cached reading. So a clock that
+    /// was already three hours ahead at that reading is still corrected.
+    async fn update_reading(&self, connections: &Connections, bookies: &[BookieId]) {
         for _ in 0..ATTEMPTS_AFTER_JUMP {
             self.read(connections, bookies).await;
-            if !self.has_jumped(unix_time_ms()) {
+            // A successful read replaces the cached reading, so an earlier jump no longer counts.
+            let has_unverified_jump = self.has_jumped(unix_time_ms());
+            if !has_unverified_jump {
                 return;
             }
         }
+
+        // Without a reading, entries get this machine's time.
         *self.latest.lock() = None;
         tracing::warn!(
             "this machine's clock has jumped ahead, and no two bookies can verify it: check NTP"

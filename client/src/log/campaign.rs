@@ -82,7 +82,8 @@ impl Future for Campaign {
         let running = running.get_or_insert_with(|| {
             let log = log.clone();
             let request = request.clone();
-            async move { log.needing(&[Right::Write], run(&log, request)).await }.boxed()
+            async move { log.with_permission_hint(&[Right::Write], run(&log, request)).await }
+                .boxed()
         });
         running.as_mut().poll(context)
     }

@@ -186,7 +186,7 @@ impl Log {
                 }
             }
         };
-        self.needing(&[Right::Write], self.client.runtime().run(store)).await
+        self.with_permission_hint(&[Right::Write], self.client.runtime().run(store)).await
     }
 
     /// Reads the options for a takeover that is given none. These are the stored options, or else the defaults with the

@@ -102,7 +102,8 @@ impl Log {
             }
         };
 
-        let new_version = self.needing(&[Right::Write], self.client.runtime().run(store)).await?;
+        let new_version =
+            self.with_permission_hint(&[Right::Write], self.client.runtime().run(store)).await?;
         *version = Some(new_version);
         Ok(())
     }

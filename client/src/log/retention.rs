@@ -177,7 +177,7 @@ impl Log {
             }
             Err(Error::LogDeleted(self.name.to_string()))
         };
-        self.needing(&[Right::Delete], self.client.runtime().run(store)).await
+        self.with_permission_hint(&[Right::Delete], self.client.runtime().run(store)).await
     }
 
     /// Returns the log's retention policy.

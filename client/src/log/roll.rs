@@ -32,7 +32,8 @@ impl Log {
                 Err(Error::TimedOut { what })
             })
         };
-        self.needing(&[Right::Delete, Right::Write], self.client.runtime().run(roll)).await
+        self.with_permission_hint(&[Right::Delete, Right::Write], self.client.runtime().run(roll))
+            .await
     }
 
     /// Stores a request to end the last segment, and waits until it is no longer pending. Returns the first position of

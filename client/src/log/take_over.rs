@@ -158,7 +158,7 @@ impl Request {
         // block the client's other takeovers.
         let takeover = log.client.runtime().run_in_task(self.take(log.clone(), operation).boxed());
         // If the takeover is denied, the error names the permission to write.
-        log.needing(&[Right::Write], takeover).await
+        log.with_permission_hint(&[Right::Write], takeover).await
     }
 
     /// Waits for a turn among the client's takeovers, carries out the operation, and starts the writer.

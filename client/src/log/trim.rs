@@ -71,7 +71,7 @@ impl Log {
     /// ```
     pub async fn trim_consumed(&self, before: u64) -> Result<u64, Error> {
         let trim = async { self.trim_consumed_of(self.metadata().await?.value.id, before).await };
-        self.needing(&[Right::Delete], self.client.runtime().run(trim)).await
+        self.with_permission_hint(&[Right::Delete], self.client.runtime().run(trim)).await
     }
 
     /// Deletes the records before a position, in whole segments. Returns the first remaining position, which
@@ -80,7 +80,7 @@ impl Log {
     /// Cursors do not hold this trim back, so it can leave a hole in an archive. [`trim_consumed`](Self::trim_consumed)
     /// waits for them.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
-        self.needing(&[Right::Delete], run(self, Trim::new(before)))
+        self.with_permission_hint(&[Right::Delete], run(self, Trim::new(before)))
             .await?
             .map_err(|error| self.error(error))
     }
@@ -94,7 +94,7 @@ impl Log {
             let (known, before) = self.older_than(time).await?;
             run(self, Trim::of(known.value.id, before)).await
         };
-        self.needing(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
+        self.with_permission_hint(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
     }
 
     /// Like [`trim`](Self::trim), but keeps the records that are not archived yet if the log's policy names an
@@ -105,7 +105,7 @@ impl Log {
             let id = self.metadata().await?.value.id;
             self.trim_unneeded(id, before, KeptFor::NamedArchiver).await
         };
-        self.needing(&[Right::Delete], self.client.runtime().run(trim)).await
+        self.with_permission_hint(&[Right::Delete], self.client.runtime().run(trim)).await
     }
 
     /// Like [`trim_consumed`](Self::trim_consumed), for the log with this id.

@@ -104,34 +104,48 @@ impl LedgerReader {
         format!("if the writer has crashed, `recover_ledger` or `{command}` recovers them")
     }
 
-    /// Searches once. The search is brief if `is_known_enough` accepts what the polling has found.
+    /// Finds the last readable entry, and whether confirmed entries may follow it. Makes one attempt, without retries.
+    ///
+    /// Suppose that the last add confirmed on the bookies is 79, and that one of them has entry 99. There are three
+    /// outcomes:
+    /// * The last add confirmed reaches 99 while the bookies are polled, or the ledger is closed. The read is complete.
+    /// * It stays at 79, but a writer is connected and entry 80 lacks its ack quorum. The read is complete too, because
+    ///   no entry after 79 can have been confirmed.
+    /// * It stays at 79 without that proof, for example after a crash of the writer. The read may be incomplete.
+    ///
+    /// The check for the second outcome can take as long as the `add` deadline. It is skipped if `is_known_enough`
+    /// returns true after the polling.
     async fn find_read_end(
         &self,
         is_known_enough: impl Fn(&Self) -> bool,
     ) -> Result<ReadEnd, Error> {
-        // Without the metastore, the writer may be on other bookies than those that are asked.
-        let knows_ensemble = self.refresh_metadata().await?;
+        let has_current_metadata = self.refresh_metadata().await?;
         self.refresh_last_confirmed().await?;
-        // Every ack quorum has a bookie that has responded, so no entry above this one was confirmed before.
+        // At least one bookie of every ack quorum has responded. So this is an upper bound for the entries that were
+        // confirmed before this call.
         let last_written = self.known_written();
 
-        self.poll_until_confirmed(last_written, knows_ensemble).await?;
-        let mut is_complete = self.covers(last_written);
-        if !is_complete && !is_known_enough(self) {
-            is_complete = self.is_writer_only_slow(last_written, knows_ensemble).await?
-                || self.covers(last_written);
+        self.poll_until_confirmed(last_written, has_current_metadata).await?;
+        let mut has_all_confirmed = self.is_confirmed_or_closed(last_written);
+        if !has_all_confirmed && !is_known_enough(self) {
+            let is_writer_slow =
+                self.is_writer_only_slow(last_written, has_current_metadata).await?;
+            // That check has asked the bookies again, so the last add confirmed may have advanced.
+            has_all_confirmed = is_writer_slow || self.is_confirmed_or_closed(last_written);
         }
 
+        // If the metastore is down, the cached ensemble may be outdated, and later entries may be on other bookies.
         let end = self.known_end();
+        let is_complete = end.is_closed || (has_all_confirmed && has_current_metadata);
         Ok(ReadEnd {
             last: end.last,
-            has_unconfirmed: !self.covers(last_written),
-            may_be_incomplete: !(end.is_closed || is_complete && knows_ensemble),
+            has_unconfirmed: !self.is_confirmed_or_closed(last_written),
+            may_be_incomplete: !is_complete,
         })
     }
 
     /// Returns whether an entry is known to be confirmed, or the ledger to be closed.
-    fn covers(&self, entry: Option<EntryId>) -> bool {
+    fn is_confirmed_or_closed(&self, entry: Option<EntryId>) -> bool {
         let end = self.known_end();
         // `None` means no entry, and compares lower than every entry.
         end.is_closed || end.last >= entry
@@ -148,7 +162,10 @@ impl LedgerReader {
         let mut interval = POLL_INTERVAL_MIN;
         let mut waited = Duration::ZERO;
         let mut waited_in_vain = Duration::ZERO;
-        while !self.covers(entry) && waited_in_vain < WRITER_PATIENCE && waited < wait_max {
+        while !self.is_confirmed_or_closed(entry)
+            && waited_in_vain < WRITER_PATIENCE
+            && waited < wait_max
+        {
             let last_before = self.known_end().last;
             sleep(interval).await;
             waited += interval;

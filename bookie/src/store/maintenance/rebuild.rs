@@ -104,45 +104,64 @@ impl Rebuild {
         }
     }
 
-    /// Applies the records of a part, and begins to read the next one. Returns the ledgers that
-    /// have changed.
+    /// Replays the records of one part of a journal file into the ledgers in memory, and starts the next read. Returns
+    /// the ledgers that have changed.
+    ///
+    /// If the index cannot be read, nothing is replayed, and the same part is read again after a backoff.
     pub(crate) async fn apply(
         &mut self,
         part: JournalFilePart,
         ledgers: &mut Ledgers,
         index: &mut StoreIndex,
     ) -> BTreeSet<LedgerId> {
-        let JournalFilePart { range, records, corrupt, next: next_offset } = part;
-        let Some(omission) = index.omission() else { return BTreeSet::new() };
+        // An index that lacks no records needs no rebuild.
+        let Some(unindexed) = index.omission() else { return BTreeSet::new() };
 
+        // A record can only be replayed into a ledger that is in memory.
         let changed_ledgers: BTreeSet<LedgerId> =
-            records.iter().map(|(ledger, ..)| *ledger).collect();
-        let is_loaded = index.load(ledgers, changed_ledgers.iter().copied()).await.is_ok();
-        if !is_loaded {
-            // We read the same part again after a backoff.
+            part.records.iter().map(|(ledger, ..)| *ledger).collect();
+        if index.load(ledgers, changed_ledgers.iter().copied()).await.is_err() {
             let delay = self.index_backoff.next_delay();
-            self.begin(range, delay);
+            self.begin(part.range, delay);
             return BTreeSet::new();
         }
         self.index_backoff.reset();
 
-        for (ledger, record, location) in &records {
+        for (ledger, record, location) in &part.records {
             ledgers.on_found(*ledger, record, *location);
         }
-        if corrupt {
-            index.on_corrupt(range.file);
+        self.advance_past(&part, unindexed, index);
+        changed_ledgers
+    }
+
+    /// Saves the progress after a part has been replayed, and starts the next read. `unindexed` describes the records
+    /// that the index lacked before this part.
+    ///
+    /// Progress is saved in whole files, and the files are read from the newest to the oldest. After the last part of
+    /// file 7, `unread_before` becomes 7, and the rebuild continues with file 6. A restart in the middle of file 6
+    /// reads that file again from its beginning.
+    fn advance_past(
+        &mut self,
+        part: &JournalFilePart,
+        mut unindexed: IndexOmission,
+        index: &mut StoreIndex,
+    ) {
+        if part.corrupt {
+            index.on_corrupt(part.range.file);
+            unindexed.corrupt = true;
         }
 
-        let omission = IndexOmission { corrupt: omission.corrupt || corrupt, ..omission };
-        if let Some(from) = next_offset {
-            index.set_omission(Some(omission));
-            self.begin(PartRange { from, follows_corruption: corrupt, ..range }, Duration::ZERO);
+        if let Some(next_offset) = part.next {
+            index.set_omission(Some(unindexed));
+            let next_range =
+                PartRange { from: next_offset, follows_corruption: part.corrupt, ..part.range };
+            self.begin(next_range, Duration::ZERO);
         } else {
             // This journal file is complete, so only older ones remain unread.
-            index.set_omission(Some(IndexOmission { unread_before: Some(range.file), ..omission }));
+            unindexed.unread_before = Some(part.range.file);
+            index.set_omission(Some(unindexed));
             self.begin_next_file(index);
         }
-        changed_ledgers
     }
 
     /// Begins to read a part, after a delay. It counts as corrupt if it cannot be read despite retries, and so does

@@ -204,8 +204,8 @@ impl LogCommand {
             Self::Seal { name, yes } => {
                 let log = client.log(&name);
                 // Read the options only to fail before the prompt if the log does not exist.
-                // If access is denied, `needing` makes the error name the right that the command needs.
-                log.needing(&[Right::Write], log.options()).await?;
+                // If access is denied, the error names the permission that the command needs.
+                log.with_permission_hint(&[Right::Write], log.options()).await?;
                 guards.confirm(
                     format_args!("log {name}: it will never accept another record"),
                     yes,
@@ -436,7 +436,7 @@ async fn delete(
     let mut archive_folder = None;
     // If there is no log, skip the prompt. The deletion below then reports the error.
     // A deletion that has begun already is finished without a prompt too.
-    if let Some(metadata) = log.needing(&[Right::Delete], read_metadata()).await?
+    if let Some(metadata) = log.with_permission_hint(&[Right::Delete], read_metadata()).await?
         && !metadata.deleting
     {
         let (mut size, positions) = describe_size(&log, metadata.first()).await;

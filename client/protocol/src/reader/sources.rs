@@ -17,47 +17,57 @@ pub(super) struct Sources {
     pub(super) turn: u64,
 }
 
+/// A stripe that is not yet part of a request.
+struct UnassignedStripe {
+    /// The next entry to receive.
+    next: u64,
+    /// The bookies that may be asked for it. There is at least one, and all are equally good.
+    candidates: Vec<BookieId>,
+}
+
 impl Sources {
     pub(super) fn note_unresponsive(&mut self, bookie: BookieId) {
         self.unresponsive.retain(|other| *other != bookie);
         self.unresponsive.push(bookie);
     }
 
-    /// Assigns some stripes of a span, given by their next entries, to as few of the best bookies as possible. Leaves
-    /// out a stripe whose bookies were all tried.
+    /// Groups stripes of a span into few requests. Returns the bookie and the stripes of each request.
     ///
-    /// At E=6 and Qw=3, the places 0 and 3 may get three stripes each. In the next turn, 1 and 4 do.
+    /// A stripe is identified by its next entry. A stripe whose bookies were all tried gets no request.
+    ///
+    /// This is a greedy set cover. Suppose that E=6 and Qw=3, that the next entries are 0 to 5, and that `turn` is 0.
+    /// Entry 0 is on the bookies b0, b1 and b2. Each of them has three of the stripes, so the first one, b0, gets the
+    /// stripes 0, 4 and 5. Entry 1 is on b1, b2 and b3. Only b3 has all of the remaining stripes 1, 2 and 3, so it gets
+    /// them. If `turn` is 1, the search starts at entry 1, and chooses b1 and b4.
     pub(super) fn assign(
         &self,
         metadata: &LedgerMetadata,
         span: &Span,
         next_entries: &[u64],
     ) -> Vec<(BookieId, Vec<u64>)> {
-        let mut choices: Vec<_> =
-            next_entries.iter().map(|&next| (next, self.best(metadata, span, next))).collect();
-        choices.retain(|(_, bookies)| !bookies.is_empty());
-        let period = span.period;
-        choices.sort_by_key(|(next, _)| (next + period - self.turn % period) % period);
-
-        let mut assigned = Vec::new();
-        while let Some(lowest) = choices.iter().map(|(next, _)| *next).min() {
-            // A request has one first entry, so it can have only stripes that have arrived equally far.
-            let is_level = |next: u64| next < lowest + period;
-            let suits = |bookie: BookieId, (next, bookies): &(u64, Vec<BookieId>)| {
-                is_level(*next) && bookies.contains(&bookie)
-            };
-            let stripe_count = |bookie: &BookieId| {
-                Reverse(choices.iter().filter(|choice| suits(*bookie, choice)).count())
-            };
-
-            let (_, bookies) =
-                choices.iter().find(|(next, _)| is_level(*next)).expect("the lowest is level");
-            let bookie =
-                bookies.iter().copied().min_by_key(stripe_count).expect("each choice has a bookie");
-            let taken = choices.extract_if(.., |choice| suits(bookie, choice));
-            assigned.push((bookie, taken.map(|(next, _)| next).collect()));
+        let mut unassigned = Vec::with_capacity(next_entries.len());
+        for &next in next_entries {
+            let candidates = self.best(metadata, span, next);
+            if !candidates.is_empty() {
+                unassigned.push(UnassignedStripe { next, candidates });
+            }
         }
-        assigned
+
+        // Each turn starts at another stripe, which spreads the requests over the ensemble.
+        let period = span.period;
+        let first_stripe = self.turn % period;
+        unassigned.sort_by_key(|stripe| (stripe.next + period - first_stripe) % period);
+
+        let mut requests = Vec::new();
+        while let Some(lowest_next) = unassigned.iter().map(|stripe| stripe.next).min() {
+            // A request reads all its stripes from one first entry on. With a period of 6, a request from entry 0 can
+            // include a stripe whose next entry is 5. If that is 11, the request would fetch entry 5 a second time.
+            let next_limit = lowest_next + period;
+            let bookie = choose_bookie(&unassigned, next_limit);
+            let stripes = unassigned.extract_if(.., |stripe| stripe.can_join(bookie, next_limit));
+            requests.push((bookie, stripes.map(|stripe| stripe.next).collect()));
+        }
+        requests
     }
 
     /// Returns the best bookies that were not tried for the next entry of a stripe. They are equally good.
@@ -86,4 +96,29 @@ impl Sources {
         untried.retain(|bookie| Some(rank(bookie)) == best_rank);
         untried
     }
+}
+
+impl UnassignedStripe {
+    /// Returns whether this stripe can be part of a request to `bookie` whose stripes all start below `next_limit`.
+    fn can_join(&self, bookie: BookieId, next_limit: u64) -> bool {
+        self.next < next_limit && self.candidates.contains(&bookie)
+    }
+}
+
+/// Chooses a bookie for the first stripe that starts below `next_limit`: the candidate that can serve the most stripes
+/// in one request. The earlier candidate wins a tie.
+fn choose_bookie(unassigned: &[UnassignedStripe], next_limit: u64) -> BookieId {
+    let first_stripe = unassigned
+        .iter()
+        .find(|stripe| stripe.next < next_limit)
+        .expect("the lowest next entry is below the limit");
+    let stripe_count = |bookie: BookieId| {
+        unassigned.iter().filter(|stripe| stripe.can_join(bookie, next_limit)).count()
+    };
+
+    // `max_by_key` would return the last candidate of a tie.
+    let candidates = first_stripe.candidates.iter().copied();
+    candidates
+        .min_by_key(|bookie| Reverse(stripe_count(*bookie)))
+        .expect("a stripe has a candidate")
 }

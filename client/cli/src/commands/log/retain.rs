@@ -141,9 +141,9 @@ impl RetainArgs {
         new_policy: Option<Retention>,
     ) -> Result<RetainView, CommandError> {
         let log = client.log(name);
-        // A policy deletes records, so setting one needs that permission. `needing` names it in a denial.
+        // A policy deletes records, so setting one needs that permission. A denial names it.
         let right = if new_policy.is_some() { Right::Delete } else { Right::Read };
-        let old_policy = log.needing(&[right], log.retention()).await?;
+        let old_policy = log.with_permission_hint(&[right], log.retention()).await?;
         // A dry run never stores the policy, and a batch only after all previews. So they check the permission here.
         let is_batch = self.logs.name.is_none();
         if new_policy.is_some() && (self.logs.dry_run || is_batch) {

@@ -89,8 +89,8 @@ impl TrimArgs {
         }
 
         // Read the state before the trim, to warn afterwards of what consumers and archives have lost. If the read is
-        // denied, `needing` advises the permission that the trim needs.
-        let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
+        // denied, the error advises the permission that the trim needs.
+        let cursors = log.with_permission_hint(&[Right::Delete], log.cursors()).await?;
         let metadata =
             client.catalog().log(name).await?.filter(|metadata| !metadata.value.deleting);
         let metadata = metadata.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;

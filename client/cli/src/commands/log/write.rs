@@ -42,7 +42,7 @@ impl WriteArgs {
         let mut log = client.log(&self.name);
         if !self.options.is_empty() {
             // The flags override the stored options. A missing log has none: the takeover will create it.
-            let stored = match log.needing(&[Right::Write], log.options()).await {
+            let stored = match log.with_permission_hint(&[Right::Write], log.options()).await {
                 Err(Error::LogNotFound(_)) => LogOptions::default(),
                 stored => stored?,
             };
