@@ -10,6 +10,7 @@ use inkfast_protocol::{Entry, EntryId, LedgerId, LedgerMetadata, Refusal, Run, W
 /// The request id of re-replicated entries, whose answers are ignored.
 const COPY: RequestId = RequestId::MAX;
 
+#[derive(Clone, Hash)]
 pub(crate) struct Bookie {
     pub(crate) hung: bool,
     /// The number of adds until the disk is full.
@@ -20,21 +21,21 @@ pub(crate) struct Bookie {
     pub(crate) resumes_at: Option<EntryId>,
     admission: Admission,
     gate: Gate,
-    disk: Disk,
+    pub(crate) disk: Disk,
     log: VecDeque<Record>,
     /// A client has received the answer that the ledger is fenced.
-    has_reported_fence: bool,
+    pub(crate) has_reported_fence: bool,
     /// The disk was rolled back, and is not refilled yet: entries may be missing.
     pub(crate) in_limbo: bool,
     /// The entries that were lost with that, until the limbo ends.
     lost: BTreeSet<EntryId>,
 }
 
-#[derive(Default)]
-struct Disk {
+#[derive(Clone, Default, Hash)]
+pub(crate) struct Disk {
     entries: BTreeMap<EntryId, Entry>,
     writer: Option<WriterId>,
-    fenced: bool,
+    pub(crate) fenced: bool,
 }
 
 type Responses = Vec<(RequestId, Response)>;

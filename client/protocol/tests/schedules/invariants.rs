@@ -3,7 +3,7 @@
 
 use inkfast_protocol::recovery::RecoveryAction;
 use inkfast_protocol::writer::WriterAction;
-use inkfast_protocol::{EntryId, LedgerMetadata, LedgerState, Places};
+use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, LedgerState, Places};
 
 use crate::messages::{MachineAction, Message};
 use crate::world::{World, index, number};
@@ -50,6 +50,19 @@ impl World {
         }
     }
 
+    /// Checks that a recovery that begins to read has left the writer no ack quorum in any write set.
+    pub(crate) fn check_fence(&self, ensemble: &[BookieId]) {
+        let is_unfenced =
+            |place: &usize| !self.bookies[number(&ensemble[*place])].has_reported_fence;
+        for entry in 0..ensemble.len() as u64 {
+            let unfenced = self.replication.write_set(entry).filter(is_unfenced).count();
+            assert!(
+                unfenced < self.replication.ack_quorum(),
+                "entry {entry} can still be confirmed"
+            );
+        }
+    }
+
     /// Checks the confirmed entries and the end of the ledger against current or future metadata.
     fn check_metadata(&self, metadata: &LedgerMetadata, holders: &[Holders]) {
         self.check_fragments(metadata);
@@ -88,9 +101,10 @@ fn check_written(metadata: &LedgerMetadata, last: Option<EntryId>, holders: &[Ho
         let ensemble = &metadata.fragment_of(entry_id).ensemble;
         let holders = holders[index(entry_id)];
         let has = |place: &usize| holders.contains(number(&ensemble[*place]));
-        let copies: Places = (0..ensemble.len()).filter(has).collect();
+        let copies: Places = metadata.replication.write_set(entry).filter(has).collect();
+        // The quorum rules are under test, so the invariants count for themselves.
         assert!(
-            metadata.replication.is_written(entry, copies),
+            copies.iter().count() >= metadata.replication.ack_quorum(),
             "entry {entry} of 0 to {last:?} is only on the places {copies:?} of {ensemble:?}"
         );
     }

@@ -1,6 +1,8 @@
 //! The requests of the machines, and the messages in transit between them, the bookies and the
 //! metastore.
 
+use std::rc::Rc;
+
 use inkfast_protocol::admission::Decision;
 use inkfast_protocol::gate::Response;
 use inkfast_protocol::recovery::{RecoveryAction, Round};
@@ -17,6 +19,7 @@ use crate::world::{World, index, number};
 pub(crate) type RequestId = usize;
 
 /// An action of a machine that needs an answer.
+#[derive(Debug, Hash)]
 pub(crate) struct Request {
     pub(crate) action: MachineAction,
     /// The bookie that had the place when the request was sent, or `None` for the metastore.
@@ -29,6 +32,7 @@ pub(crate) struct Request {
 pub(crate) type Stream = (Option<(usize, Round)>, usize, Tenure);
 
 /// An add session of the writer.
+#[derive(Clone, Hash)]
 pub(crate) struct Session {
     pub(crate) bookie: usize,
     resumes_at: EntryId,
@@ -36,7 +40,7 @@ pub(crate) struct Session {
     process: Option<usize>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum MachineAction {
     /// The writer sends an entry to a place.
     Add(usize, Tenure, Entry),
@@ -47,6 +51,13 @@ pub(crate) enum MachineAction {
 }
 
 impl MachineAction {
+    pub(crate) const fn is_cas(&self) -> bool {
+        matches!(
+            self,
+            Self::Writer(WriterAction::Cas { .. }) | Self::Recovery(_, RecoveryAction::Cas { .. })
+        )
+    }
+
     const fn entry(&self) -> Option<&Entry> {
         match self {
             Self::Add(.., entry) | Self::Recovery(_, RecoveryAction::WriteBack { entry, .. }) => {
@@ -57,6 +68,7 @@ impl MachineAction {
     }
 }
 
+#[derive(Clone, Debug)]
 pub(crate) enum Message {
     Request(RequestId),
     Bookie(RequestId, Response),
@@ -74,7 +86,10 @@ pub(crate) enum Message {
 impl World {
     pub(crate) fn arrive(&mut self, message: Message) {
         match message {
-            Message::Request(request) => self.execute(request),
+            Message::Request(request) => {
+                // Every other add takes those behind it along.
+                self.execute(request, request.is_multiple_of(2));
+            }
             Message::Bookie(request, response) => self.on_response(request, response),
             Message::Admission { bookie, process, metadata } => {
                 if self.bookies[bookie].process == process {
@@ -104,13 +119,14 @@ impl World {
         self.take_actions();
     }
 
-    /// Executes a request on its bookie or in the metastore.
-    fn execute(&mut self, request: RequestId) {
+    /// Executes a request on its bookie or in the metastore. If `may_pack`, an add takes those behind it in its stream
+    /// along, as a run.
+    pub(crate) fn execute(&mut self, request: RequestId, may_pack: bool) {
         let number = request as u64;
         let Some(at) = self.requests[request].bookie else {
             return self.execute_in_metastore(request);
         };
-        let run = self.pack(request, at);
+        let run = self.pack(request, at, may_pack);
         let (action, bookie) = (&self.requests[request].action, &mut self.bookies[at]);
         let by = self.metastore.metadata.writer;
         let responses = match action {
@@ -143,14 +159,14 @@ impl World {
         self.send(at, responses);
     }
 
-    /// Returns the entry of an add. Every other add takes those behind it in its stream along, as a run.
-    fn pack(&mut self, request: RequestId, bookie: usize) -> Option<Run> {
+    /// Returns the entry of an add, or its run.
+    fn pack(&mut self, request: RequestId, bookie: usize, may_pack: bool) -> Option<Run> {
         let is_new = |entry: &&Entry| self.bookies[bookie].entry(entry.id()).is_none();
         let (first, stream) =
             (self.requests[request].action.entry()?, self.requests[request].stream);
         let mut builder = RunBuilder::default();
         builder.push_entry(first.clone(), |_| unreachable!("entries are small"));
-        let may_pack = request.is_multiple_of(2) && is_new(&first);
+        let may_pack = may_pack && is_new(&first);
         let (mut packed, mut finished) = (Vec::new(), None);
         for message in self.in_transit.iter().filter(|_| may_pack) {
             let &Message::Request(later) = message else { continue };
@@ -165,7 +181,9 @@ impl World {
             packed.push(later);
         }
         self.in_transit.retain(|it| !matches!(it, Message::Request(id) if packed.contains(id)));
-        self.packed.insert(request, packed);
+        if !packed.is_empty() {
+            self.packed.insert(request, packed);
+        }
         finished.or_else(|| builder.finish())
     }
 
@@ -260,10 +278,12 @@ impl World {
     /// Carries out the actions of all machines.
     pub(crate) fn take_actions(&mut self) {
         while let Some(action) = self.writer.next_action() {
+            self.action_count += 1;
             self.take_writer_action(action);
         }
         for r in 0..self.recoveries.len() {
             while let Some(action) = self.recoveries[r].next_action() {
+                self.action_count += 1;
                 self.take_recovery_action(r, action);
             }
         }
@@ -328,9 +348,15 @@ impl World {
     }
 
     fn take_recovery_action(&mut self, r: usize, action: RecoveryAction) {
+        if let RecoveryAction::Read { round, .. } = action
+            && self.reading.insert((r, round))
+        {
+            self.check_fence(self.recoveries[r].ensemble());
+        }
         match action {
             RecoveryAction::Done(_, metadata) => {
                 assert_eq!(Some(metadata.state), self.metastore.end, "another end");
+                self.finished.insert(r);
                 self.recovered |= r + 1 == self.recoveries.len();
             }
             RecoveryAction::Fail(_) => {}
@@ -360,7 +386,7 @@ impl World {
         if !matches!(action, MachineAction::ReportConfirmed(_)) {
             self.open_requests.insert(request);
         }
-        self.requests.push(Request { action, bookie, stream });
+        self.requests.push(Rc::new(Request { action, bookie, stream }));
         self.in_transit.push(Message::Request(request));
     }
 }

@@ -3,6 +3,7 @@
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
 
+#[derive(Clone, Hash)]
 pub(crate) struct Metastore {
     pub(crate) version: MetadataVersion,
     pub(crate) metadata: LedgerMetadata,

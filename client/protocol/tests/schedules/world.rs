@@ -1,6 +1,7 @@
 //! The writer, the recoveries, the bookies and the metastore, and the steps that change them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use inkfast_protocol::gate::Response;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
@@ -18,6 +19,7 @@ use crate::metastore::Metastore;
 const ENTRIES_MAX: usize = 16;
 const RECOVERIES_MAX: usize = 3;
 
+#[derive(Clone)]
 pub(crate) struct World {
     pub(crate) replication: Replication,
     pub(crate) metastore: Metastore,
@@ -25,7 +27,7 @@ pub(crate) struct World {
     pub(crate) writer: Writer,
     pub(crate) recoveries: Vec<Recovery>,
     /// All requests so far, by id.
-    pub(crate) requests: Vec<Request>,
+    pub(crate) requests: Vec<Rc<Request>>,
     /// The requests that are not answered and may still time out.
     pub(crate) open_requests: BTreeSet<RequestId>,
     /// The messages in transit, in the order in which they were sent.
@@ -47,6 +49,12 @@ pub(crate) struct World {
     pub(crate) choosing: BTreeSet<(usize, Round)>,
     /// The recoveries that wait for a retry.
     pub(crate) backing_off: BTreeSet<usize>,
+    /// The recoveries that have begun to read, with their rounds.
+    pub(crate) reading: BTreeSet<(usize, Round)>,
+    /// The recoveries that have reported the end of the ledger.
+    pub(crate) finished: BTreeSet<usize>,
+    /// How many actions the machines have returned.
+    pub(crate) action_count: usize,
     /// The latest recovery has closed the ledger.
     pub(crate) recovered: bool,
 }
@@ -79,6 +87,9 @@ impl World {
             full: false,
             choosing: BTreeSet::new(),
             backing_off: BTreeSet::new(),
+            reading: BTreeSet::new(),
+            finished: BTreeSet::new(),
+            action_count: 0,
             recovered: false,
         }
     }
@@ -223,6 +234,16 @@ impl World {
 
     /// Delivers a message. Returns false if there is none that can arrive.
     pub(crate) fn deliver(&mut self, which: usize) -> bool {
+        let deliverable = self.deliverable();
+        if !deliverable.is_empty() {
+            let message = self.in_transit.remove(deliverable[which % deliverable.len()]);
+            self.arrive(message);
+        }
+        !deliverable.is_empty()
+    }
+
+    /// Returns the indexes of the messages that can arrive next.
+    pub(crate) fn deliverable(&self) -> Vec<usize> {
         let mut streams = BTreeSet::new();
         let mut taken = Vec::new();
         for (at, message) in self.in_transit.iter().enumerate() {
@@ -230,17 +251,13 @@ impl World {
                 taken.push(at);
                 continue;
             };
-            let Request { bookie, stream, .. } = &self.requests[*request];
+            let Request { bookie, stream, .. } = &*self.requests[*request];
             let is_first = stream.is_none_or(|stream| streams.insert(stream));
             if is_first && bookie.is_none_or(|bookie| !self.bookies[bookie].hung) {
                 taken.push(at);
             }
         }
-        if !taken.is_empty() {
-            let message = self.in_transit.remove(taken[which % taken.len()]);
-            self.arrive(message);
-        }
-        !taken.is_empty()
+        taken
     }
 
     /// Loses a message. Later messages of the same stream still arrive, which is worse than a
@@ -277,8 +294,7 @@ impl World {
 
     pub(crate) fn fail_request(&mut self, request: RequestId, refusal: Refusal) {
         match &self.requests[request].action {
-            MachineAction::Writer(WriterAction::Cas { .. })
-            | MachineAction::Recovery(_, RecoveryAction::Cas { .. }) => {
+            action if action.is_cas() => {
                 self.arrive(Message::Cas(request, CasOutcome::Unknown));
             }
             MachineAction::Writer(WriterAction::ReadMetadata) => {
