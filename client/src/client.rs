@@ -9,9 +9,10 @@ use futures::future::join_all;
 use inkfast_catalog::{Catalog, rack_label};
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::{GetLoad, Load, kind};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal, WriterId};
+use inkfast_protocol::{
+    BookieId, EntryId, LedgerId, LedgerMetadata, Refusal, VersionedLedger, WriterId,
+};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Endpoint, Frame, PeerName, Role, Window};
 use tokio::time::{Duration, timeout};

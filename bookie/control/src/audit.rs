@@ -9,12 +9,13 @@ use futures::stream::TryStreamExt;
 use inkfast::internal::Connections;
 use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::{
     CheckReplicas, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
 };
 use inkfast_protocol::replica::Progress;
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal};
+use inkfast_protocol::{
+    BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal, VersionedLedger,
+};
 use inkfast_wire::{Backoff, Frame};
 use tokio::time::{Duration, Instant};
 

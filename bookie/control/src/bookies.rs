@@ -12,8 +12,9 @@ use inkfast_catalog::incomplete::{
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_catalog::{Catalog, Registration};
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, Refusal};
+use inkfast_protocol::{
+    BookieId, LedgerId, LedgerMetadata, MetadataVersion, Refusal, VersionedLedger,
+};
 
 use crate::absence::Absence;
 use crate::text::subject;

@@ -8,8 +8,8 @@ use inkfast::internal::LedgerSummary;
 use inkfast::{Client, Error, LogInfo};
 use inkfast_catalog::access::Subject;
 use inkfast_catalog::{CatalogError, Kind};
-use inkfast_protocol::LedgerId;
-use inkfast_protocol::log::{LogMetadata, VersionedLedger};
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, VersionedLedger};
 
 use crate::ends::{EndQuery, OpenLedger};
 use crate::permissions::Permissions;

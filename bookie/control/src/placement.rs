@@ -18,8 +18,7 @@ use inkfast_catalog::logs::WARNING_SEGMENTS;
 use inkfast_catalog::moves::Intent;
 use inkfast_catalog::roster::Roster;
 use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, VersionedLedger};
 use inkfast_wire::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 

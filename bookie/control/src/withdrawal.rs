@@ -8,8 +8,7 @@ use inkfast::Error;
 use inkfast::placement::Site;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::roster::{Roster, RosterEntry};
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerMetadata, VersionedLedger};
 
 use crate::availability;
 use crate::ends::OpenLedger;

@@ -17,10 +17,11 @@ use futures::future::join_all;
 use inkfast::{Client, Error};
 use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord, UnverifiedReplica};
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal};
+use inkfast_protocol::{
+    BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal, VersionedLedger,
+};
 use inkfast_text::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;

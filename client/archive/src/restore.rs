@@ -21,9 +21,8 @@ use inkfast::internal::Branch;
 use inkfast::{Client, Error, LedgerId, Log, LogWriter, Record};
 use inkfast_catalog::backup::SavedLog;
 use inkfast_catalog::logs::ChangeDetails;
-use inkfast_protocol::log::{
-    LogMetadata, LogTransaction, Restoring, VersionedLedger, VersionedLog,
-};
+use inkfast_protocol::VersionedLedger;
+use inkfast_protocol::log::{LogMetadata, LogTransaction, Restoring, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 
 use futures::future::{try_join, try_join_all};
 use inkfast_metastore::Transaction;
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, VersionedLedger};
 
 use crate::incomplete::ReplicaRecord;
 use crate::ledgers::replacement;

@@ -12,10 +12,9 @@ use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_metastore::{Change, Condition, KeyValue, Transaction};
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::replica::is_verified;
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, VersionedLedger};
 use prost::Message;
 use uuid::Uuid;
 

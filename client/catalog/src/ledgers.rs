@@ -9,9 +9,8 @@ use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_metastore::{Condition, KeyValue, Scan, Transaction};
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, VersionedLedger};
 use uuid::Uuid;
 
 use crate::incomplete::mark_incomplete;

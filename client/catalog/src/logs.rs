@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use inkfast_metastore::{Condition, Version};
-use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLedger, VersionedLog};
+use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::{BookieId, LedgerId, VersionedLedger};
 use prost::Message;
 
 use crate::incomplete::mark_incomplete;

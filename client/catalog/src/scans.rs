@@ -7,8 +7,8 @@ use std::future::ready;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{KeyValue, Page, Version};
-use inkfast_protocol::LedgerId;
-use inkfast_protocol::log::{LogMetadata, VersionedLedger};
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, VersionedLedger};
 
 use crate::proto::{AnnouncedLeader, StoredOptions};
 use crate::value::Value;

@@ -1,7 +1,8 @@
 //! Ledgers for tests.
 
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Replication, WriterId};
+use inkfast_protocol::{
+    BookieId, LedgerId, LedgerMetadata, Replication, VersionedLedger, WriterId,
+};
 use uuid::Uuid;
 
 use crate::Catalog;

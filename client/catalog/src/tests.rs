@@ -1,9 +1,8 @@
 use std::time::Duration;
 
 use inkfast_metastore::{MemoryMetastore, Transaction};
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, LedgerState};
+use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, LedgerState, VersionedLedger};
 use prost::Message;
 use uuid::Uuid;
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use inkfast_metastore::{Change, KeyValue, Version};
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, WriterId};
+use inkfast_protocol::{
+    BookieId, LedgerId, LedgerMetadata, MetadataVersion, VersionedLedger, WriterId,
+};
 
 use crate::store::{at, bookie_in, ledger_in, provided, store_version};
 use crate::subscription::{Subscription, Update};

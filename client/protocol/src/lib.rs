@@ -142,7 +142,9 @@ pub use entry::{
 };
 pub use identity::LedgerIdentity;
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};
-pub use metadata::{ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError};
+pub use metadata::{
+    ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError, VersionedLedger,
+};
 pub use placement::{Group, Placement};
 pub use quorum::{ENSEMBLE_MAX, Places, Replication};
 pub use refusal::Refusal;

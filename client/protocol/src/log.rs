@@ -37,7 +37,7 @@
 use std::fmt::Debug;
 
 use crate::writer::CasOutcome;
-use crate::{LedgerId, LedgerMetadata, MetadataVersion, Versioned};
+use crate::{LedgerId, LedgerMetadata, MetadataVersion, Versioned, VersionedLedger};
 
 pub use crate::log_name::{check_name, check_new_name};
 pub use deletion::Deletion;
@@ -80,8 +80,6 @@ const UNSEALED_VERSION: u32 = 1;
 
 /// A log's metadata and its version.
 pub type VersionedLog = Versioned<LogMetadata>;
-/// A ledger's metadata and its version.
-pub type VersionedLedger = Versioned<LedgerMetadata>;
 
 /// An operation on a log, with one request in flight at a time.
 pub trait LogOperation {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::{BookieId, EntryId, LedgerId, Replication, WriterId, log_name, placement};
+use crate::{BookieId, EntryId, LedgerId, Replication, Versioned, WriterId, log_name, placement};
 
 mod stored;
 
@@ -22,6 +22,9 @@ pub const FRAGMENTS_MAX: usize = 10_000;
 pub const METADATA_BYTES_MAX: usize = 1 << 20;
 /// The maximum length of a namespace or owner name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
+
+/// A ledger's metadata and its version.
+pub type VersionedLedger = Versioned<LedgerMetadata>;
 
 /// The metadata of a ledger, as the metastore stores it.
 ///

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::log::VersionedLedger;
 use crate::{
     BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, MetadataVersion, Places, Replication,
+    VersionedLedger,
 };
 
 /// The entries of a ledger that one bookie should have.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use inkfast_protocol::log::{Segment, VersionedLedger, VersionedLog};
-use inkfast_protocol::{EntryId, LedgerId, LedgerIdentity};
+use inkfast_protocol::log::{Segment, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerId, LedgerIdentity, VersionedLedger};
 use inkfast_wire::sync::Mutex;
 
 use super::Log;

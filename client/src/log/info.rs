@@ -5,10 +5,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use inkfast_catalog::AnnouncedLeader;
-use inkfast_protocol::log::{
-    LogMetadata, Positions, Restoring, Segment, VersionedLedger, VersionedLog,
-};
-use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_protocol::log::{LogMetadata, Positions, Restoring, Segment, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState, VersionedLedger};
 
 use super::operations::read_ledgers;
 use super::records::LogEnd;

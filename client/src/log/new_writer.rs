@@ -3,11 +3,11 @@
 
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_metastore::Error as StoreError;
-use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{
-    LogError, LogRequest, LogResponse, LogTransaction, OpenSegment, VersionedLedger, check_new_name,
+    LogError, LogRequest, LogResponse, LogTransaction, OpenSegment, check_new_name,
 };
 use inkfast_protocol::writer::CasOutcome;
+use inkfast_protocol::{LedgerId, VersionedLedger};
 use tokio::time::Instant;
 
 use super::announcer::Announcer;

@@ -6,11 +6,9 @@ use futures::future::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::logs::ChangeDetails;
-use inkfast_protocol::LedgerId;
-use inkfast_protocol::log::{
-    LogOperation, LogRequest, LogResponse, LogStep, VersionedLedger, check_name,
-};
+use inkfast_protocol::log::{LogOperation, LogRequest, LogResponse, LogStep, check_name};
 use inkfast_protocol::writer::CasOutcome;
+use inkfast_protocol::{LedgerId, VersionedLedger};
 use tokio::time::Instant;
 
 use super::Log;

@@ -10,8 +10,8 @@ use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::expiry::{Clocks, ClosedSegments, Expiry};
 use inkfast_catalog::retention::{CloseTime, Limits, LogRetention};
 use inkfast_metastore::{Condition, Version};
-use inkfast_protocol::log::{Deletion, Trim, VersionedLedger, VersionedLog};
-use inkfast_protocol::{LedgerId, LedgerState};
+use inkfast_protocol::log::{Deletion, Trim, VersionedLog};
+use inkfast_protocol::{LedgerId, LedgerState, VersionedLedger};
 
 use super::Log;
 use super::operations::{READS_MAX, run, run_with};

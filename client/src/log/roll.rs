@@ -3,7 +3,8 @@
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::Right;
 use inkfast_catalog::logs::{ChangeDetails, ROLLED_SEGMENTS_MAX};
-use inkfast_protocol::log::{VersionedLedger, VersionedLog, end_last_segment};
+use inkfast_protocol::VersionedLedger;
+use inkfast_protocol::log::{VersionedLog, end_last_segment};
 
 use super::Log;
 use super::times::LastSegment;

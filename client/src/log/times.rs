@@ -6,8 +6,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use inkfast_protocol::log::{LogMetadata, VersionedLedger, VersionedLog};
-use inkfast_protocol::{EntryId, LedgerState};
+use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerState, VersionedLedger};
 
 use super::Log;
 use super::records::open_segment;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_protocol::log::{Segment, VersionedLedger};
+use inkfast_protocol::log::Segment;
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
+    VersionedLedger,
 };
 use inkfast_text::shell::CommandLine;
 use inkfast_wire::sync::Mutex;

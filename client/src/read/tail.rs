@@ -14,11 +14,11 @@ use std::mem;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::subscription::Subscription;
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerId, MetadataVersion, Refusal, RunSlice, Stripes,
+    VersionedLedger,
 };
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use inkfast_catalog::Catalog;
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::lost::LostEntries;
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{BookieId, Entry, EntryId, ForcedEnd, LedgerId, LedgerState};
+use inkfast_protocol::{
+    BookieId, Entry, EntryId, ForcedEnd, LedgerId, LedgerState, VersionedLedger,
+};
 use inkfast_protocol::{LedgerIdentity, Refusal};
 
 use super::losses;

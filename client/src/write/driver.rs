@@ -7,11 +7,11 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::{Link, VersionedLedger};
+use inkfast_protocol::log::Link;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
 use inkfast_protocol::{
-    BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Places, Tenure,
+    BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Places, Tenure, VersionedLedger,
 };
 use inkfast_wire::sync::Mutex;
 use tokio::sync::mpsc::error::TrySendError;

@@ -4,7 +4,8 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
-use inkfast_protocol::log::{OpenSegment, VersionedLedger};
+use inkfast_protocol::VersionedLedger;
+use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::writer::{CasOutcome, Writer};
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{mpsc, watch};

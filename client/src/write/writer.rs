@@ -9,10 +9,11 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
-use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
+use inkfast_protocol::{
+    Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX, VersionedLedger,
+};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{StallTimer, until_stalled};
 use tokio::sync::{Notify, RwLock};

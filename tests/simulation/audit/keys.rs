@@ -6,8 +6,10 @@ use bytes::Bytes;
 use inkfast_catalog::Key;
 use inkfast_catalog::retention::LogRetention;
 use inkfast_metastore::{Change, KeyValue, Version};
-use inkfast_protocol::log::{LogMetadata, VersionedLedger, VersionedLog};
-use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState, MetadataVersion, Versioned};
+use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use inkfast_protocol::{
+    LedgerId, LedgerMetadata, LedgerState, MetadataVersion, Versioned, VersionedLedger,
+};
 use prost::Message;
 
 /// The keys at one revision.

@@ -143,8 +143,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::log::{LogMetadata, VersionedLedger};
-    use crate::{BookieId, LedgerMetadata, LedgerState, Replication, WriterId};
+    use crate::log::LogMetadata;
+    use crate::{BookieId, LedgerMetadata, LedgerState, Replication, VersionedLedger, WriterId};
 
     #[test]
     fn no_record_is_ruled_out_that_a_recovery_of_the_metastore_can_bring_back() {

@@ -1,7 +1,7 @@
 //! Removal of a log's oldest segments, together with their ledgers.
 
-use super::{LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog};
-use crate::{LedgerId, Versioned};
+use super::{LedgerChange, LogMetadata, LogTransaction, VersionedLog};
+use crate::{LedgerId, Versioned, VersionedLedger};
 
 /// How many ledgers are read for one transaction.
 const LEDGERS_MAX: usize = 100;

@@ -6,8 +6,8 @@
 //! An unfinished log is also [`restored`](LogMetadata::restored), which is all that releases up to 0.1.4 see. So their reads
 //! fail at its end too. They drop the restore state if they change the log, which the metastore allows only without the lock, even to an admin.
 
-use super::{GAP, LedgerChange, LogMetadata, RestoreCause, Segment, VersionedLedger};
-use crate::{LedgerId, LedgerMetadata, LedgerState};
+use super::{GAP, LedgerChange, LogMetadata, RestoreCause, Segment};
+use crate::{LedgerId, LedgerMetadata, LedgerState, VersionedLedger};
 
 /// The state of an unfinished restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

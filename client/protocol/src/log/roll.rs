@@ -4,10 +4,10 @@ use std::mem;
 
 use super::{
     LedgerChange, LogError, LogMetadata, LogOperation, LogRequest, LogResponse, LogStep,
-    LogTransaction, OpenSegment, SEGMENTS_MAX, VersionedLedger, VersionedLog, commit, unexpected,
+    LogTransaction, OpenSegment, SEGMENTS_MAX, VersionedLog, commit, unexpected,
 };
 use crate::writer::CasOutcome;
-use crate::{LedgerMetadata, LedgerState, Versioned};
+use crate::{LedgerMetadata, LedgerState, Versioned, VersionedLedger};
 
 /// Closes the ledger of a [detached](crate::writer::Writer::detach) writer, and appends a new one to the
 /// log.

@@ -4,10 +4,10 @@ use std::mem;
 
 use super::{
     Deletion, LedgerChange, LogError, LogMetadata, LogOperation, LogRequest, LogResponse, LogStep,
-    LogTransaction, OpenSegment, SEGMENTS_MAX, VersionedLedger, VersionedLog, commit, unexpected,
+    LogTransaction, OpenSegment, SEGMENTS_MAX, VersionedLog, commit, unexpected,
 };
 use crate::writer::CasOutcome;
-use crate::{LedgerId, LedgerMetadata, LedgerState, Versioned};
+use crate::{LedgerId, LedgerMetadata, LedgerState, Versioned, VersionedLedger};
 
 /// Recovers the last ledger of a log, and appends a ledger for a new writer. Creates the log if it does not
 /// exist.

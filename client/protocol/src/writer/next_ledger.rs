@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use super::{Phase, PlaceState, WriteError, Writer};
-use crate::log::VersionedLedger;
-use crate::{LedgerMetadata, Refusal, Run, Tenure};
+use crate::{LedgerMetadata, Refusal, Run, Tenure, VersionedLedger};
 
 impl Writer {
     /// Stops writing to the ledger at the last add confirmed. Returns the metadata to close it with and the

@@ -6,11 +6,10 @@ use goldenscript::{Command, Context};
 use inkfast_protocol::log::{
     Deletion, Fate, Fates, LedgerChange, LogError, LogMetadata, LogOperation, LogRequest,
     LogResponse, LogStep, LogTransaction, OpenSegment, Roll, Settlement, TakeOver, Trim,
-    VersionedLedger,
 };
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{
-    Entry, EntryHeader, EntryId, LedgerId, LedgerMetadata, LedgerState, Versioned,
+    Entry, EntryHeader, EntryId, LedgerId, LedgerMetadata, LedgerState, Versioned, VersionedLedger,
 };
 
 use crate::store::Store;

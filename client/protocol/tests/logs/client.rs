@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use inkfast_protocol::log::{OpenSegment, VersionedLedger, VersionedLog};
+use inkfast_protocol::log::{OpenSegment, VersionedLog};
 use inkfast_protocol::writer::{WriteError, Writer, WriterAction};
-use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal, Tenure};
+use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal, Tenure, VersionedLedger};
 
 use crate::store::Store;
 

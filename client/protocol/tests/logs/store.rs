@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::log::{
-    LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog, end_last_segment,
+    LedgerChange, LogMetadata, LogTransaction, VersionedLog, end_last_segment,
 };
 use inkfast_protocol::metadata::ForcedEnd;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{
     Entry, EntryId, LedgerId, LedgerMetadata, LedgerState, MetadataVersion, Replication, Versioned,
+    VersionedLedger,
 };
 
 use crate::fixtures::{bookie, writer};

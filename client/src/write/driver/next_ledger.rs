@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::{Link, OpenSegment, VersionedLedger};
+use inkfast_protocol::log::{Link, OpenSegment};
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
-use inkfast_protocol::{EntryId, LedgerMetadata, Refusal};
+use inkfast_protocol::{EntryId, LedgerMetadata, Refusal, VersionedLedger};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Duration, Instant};
 

@@ -5,10 +5,8 @@ use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::{CloseTime, CloseTimes, LogRetention};
 use inkfast_catalog::{CatalogError, Key};
 use inkfast_metastore::{Metastore, Transaction};
-use inkfast_protocol::log::{
-    LedgerChange, LogMetadata, LogTransaction, Segment, VersionedLedger, VersionedLog,
-};
-use inkfast_protocol::{EntryId, LedgerMetadata, LedgerState};
+use inkfast_protocol::log::{LedgerChange, LogMetadata, LogTransaction, Segment, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerMetadata, LedgerState, VersionedLedger};
 use prost::Message;
 
 use super::requests::{FAR, SHARED_CURSOR};

@@ -12,11 +12,10 @@ use inkfast_metastore::{
     Error, KeyValue, LeaseId, MemoryMetastore, Metastore, Page, Scan, Transaction, Version, Watch,
 };
 use inkfast_protocol::log::{
-    LogMetadata, LogOperation, LogRequest, LogResponse, LogStep, Roll, TakeOver, Trim,
-    VersionedLedger, VersionedLog,
+    LogMetadata, LogOperation, LogRequest, LogResponse, LogStep, Roll, TakeOver, Trim, VersionedLog,
 };
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState, VersionedLedger};
 use inkfast_wire::sync::Mutex;
 use prost::Message;
 use uuid::Uuid;

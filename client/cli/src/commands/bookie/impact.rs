@@ -6,7 +6,7 @@ use std::fmt;
 use inkfast::{BookieId, Client, Error};
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::availability;
-use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::VersionedLedger;
 use serde::Serialize;
 
 use crate::output::counted;
