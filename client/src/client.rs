@@ -21,13 +21,13 @@ use uuid::Uuid;
 use crate::bookies::{Bookies, Connections};
 use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::leases::LeasePool;
+use crate::ledger::recover;
+use crate::ledger::recover::forced_end;
 use crate::placement::Rule;
-use crate::recover::forced_end;
 use crate::runtime::ClientRuntime;
 use crate::turn::TAKEOVERS_MAX;
 use crate::{
     ArchiveSource, Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains,
-    recover,
 };
 
 pub use create_options::CreateOptions;

@@ -178,25 +178,7 @@ pub use log::{
     CursorVersion, Leader, Log, LogInfo, LogOptions, LogReader, LogWriter, Properties, Record,
     Records, Reserved, Retention, RetentionStatus, SegmentInfo, Start, TakeOver,
 };
-pub use write::WriterStatus;
-
-/// The types of ledgers: their options, writers, readers, entries and metadata.
-///
-/// [`Client::create_ledger`](crate::Client::create_ledger) returns a [`LedgerWriter`], and
-/// [`Client::open_ledger`](crate::Client::open_ledger) a [`LedgerReader`].
-pub mod ledger {
-    pub use inkfast_protocol::reader::UnreadableEntry;
-    pub use inkfast_protocol::recovery::RecoveryError;
-    pub use inkfast_protocol::{
-        BookieId, Entry, EntryHeader, EntryId, Fragment, LedgerId, LedgerMetadata, LedgerState,
-        Refusal,
-    };
-    pub use uuid::Uuid;
-
-    pub use crate::client::CreateOptions;
-    pub use crate::read::LedgerReader;
-    pub use crate::write::{EntryAppend, LedgerWriter};
-}
+pub use ledger::write::WriterStatus;
 
 /// Disaster recovery after the permanent loss of bookies.
 ///
@@ -208,7 +190,7 @@ pub mod admin {
     pub use inkfast_protocol::lost::{LostEntries, LostRange};
     pub use inkfast_protocol::repair::Impact;
 
-    pub use crate::recover::forced_end::Remains;
+    pub use crate::ledger::recover::forced_end::Remains;
 }
 
 /// What the crates `inkfast-control`, `inkfast-archive` and `inkfast-c` need besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
@@ -222,7 +204,7 @@ pub mod internal {
     };
     pub use crate::clock::unix_time_ms;
     pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
-    pub use crate::read::ReadEnd;
+    pub use crate::ledger::read::ReadEnd;
     pub use crate::runtime::start_runtime;
 }
 
@@ -258,6 +240,7 @@ mod directives;
 mod error;
 mod items;
 mod leases;
+pub mod ledger;
 mod log;
 mod metrics;
 #[doc(hidden)]
@@ -265,12 +248,9 @@ pub mod placement;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
-mod read;
-mod recover;
 pub mod replicated_service;
 mod runtime;
 #[cfg(test)]
 mod test_ledger;
 mod turn;
 mod warnings;
-mod write;

@@ -18,7 +18,7 @@ use inkfast_protocol::log::{
 };
 use inkfast_wire::Role;
 
-use crate::read::EndSearch;
+use crate::ledger::read::EndSearch;
 use crate::warnings::{Cause, warn_once};
 use crate::{Client, Error, Items};
 

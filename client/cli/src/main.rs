@@ -68,7 +68,7 @@ mod views;
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 /// The default log levels of the other commands, which report most problems themselves.
 const COMMAND_LEVELS: &str = "error,inkfast_wire::pem_text=warn,inkfast::bookies::timestamps=warn,\
-                              inkfast::write::driver::fragments=warn,inkfast_archive=warn";
+                              inkfast::ledger::write::driver::fragments=warn,inkfast_archive=warn";
 
 fn main() -> ExitCode {
     let status = run();

@@ -13,7 +13,7 @@ use super::records::LogEnd;
 use super::{Log, records, repeat_if_trimmed};
 use crate::Error;
 use crate::clock::system_time;
-use crate::read::EndSearch;
+use crate::ledger::read::EndSearch;
 
 /// The size and the writer of a log.
 #[derive(Clone, Debug)]

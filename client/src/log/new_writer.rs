@@ -18,7 +18,7 @@ use super::reachability;
 use super::times::LastSegment;
 use super::{Log, LogOptions, LogWriter};
 use crate::client::PreparedLedger;
-use crate::recover::{Goal, Terms};
+use crate::ledger::recover::{Goal, Terms};
 use crate::turn::Turn;
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, MetastoreError};

@@ -12,9 +12,9 @@ use inkfast_protocol::{LedgerId, VersionedLedger};
 use tokio::time::Instant;
 
 use super::Log;
-use crate::recover::{Goal, Terms};
+use crate::Error;
+use crate::ledger::recover::{self, Goal, Terms};
 use crate::warnings::{Cause, warn_once};
-use crate::{Error, recover};
 
 /// How many ledgers are read at once.
 pub(super) const READS_MAX: usize = 16;

@@ -18,7 +18,7 @@ use super::read_ahead::ReadAhead;
 use super::record::Record;
 use super::segment_end::{Continuation, Reached, decide};
 use crate::items::{IncompleteFlag, RESUME_DELAY, bounds};
-use crate::read::{EndSearch, ReadEnd};
+use crate::ledger::read::{EndSearch, ReadEnd};
 use crate::{Error, Items, LedgerReader};
 
 /// A stream of a log's records.

@@ -24,7 +24,7 @@ use crate::Error;
 use crate::client::PreparedLedger;
 use crate::directives::DirectiveWatch;
 use crate::warnings::{Cause, warn_once};
-use crate::write::{LogTaskRequest, WriterDriver, continue_in};
+use crate::ledger::write::{LogTaskRequest, WriterDriver, continue_in};
 
 /// The least age at which a segment is ended.
 const AGE_MIN: Duration = Duration::from_secs(1);

@@ -21,7 +21,7 @@ use super::chain::Chain;
 use super::operations::run;
 use super::records::{self, Records};
 use super::task::{LogTask, failed};
-use crate::write::{Confirmations, NewLedger, PendingAppend, Sending, WriterStatus};
+use crate::ledger::write::{Confirmations, NewLedger, PendingAppend, Sending, WriterStatus};
 use crate::{Error, LedgerWriter};
 
 /// Appends what a wrapper of the writer has accepted, and waits for the outcome.

@@ -6,7 +6,7 @@ use super::WriterDriver;
 use super::group::Sending;
 use crate::Error;
 use crate::bookies::Charge;
-use crate::write::confirmations::PendingAppend;
+use crate::ledger::write::confirmations::PendingAppend;
 
 /// With fewer records in flight, an append is sent by its caller. Otherwise it is staged, and the writer's task
 /// sends it as soon as that runs, together with all that were appended meanwhile.
@@ -14,7 +14,7 @@ const STAGED_FROM: usize = 4;
 
 impl WriterDriver {
     /// Numbers an entry, and has it sent to its write set.
-    pub(in crate::write) fn append(
+    pub(in crate::ledger::write) fn append(
         &mut self,
         payload: &[u8],
         charge: Charge,

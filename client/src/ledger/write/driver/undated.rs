@@ -14,7 +14,7 @@ use super::WriterDriver;
 use crate::Error;
 use crate::bookies::Charge;
 use crate::clock::unix_time_ms;
-use crate::write::confirmations::PendingAppend;
+use crate::ledger::write::confirmations::PendingAppend;
 
 impl WriterDriver {
     /// Returns the timestamp of a new entry, or none if the entry must wait for a reading of the bookies' clocks.

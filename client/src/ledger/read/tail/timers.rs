@@ -2,7 +2,7 @@
 //!
 //! Once any bookie has reported an entry as confirmed, a source that does not deliver it is late, whether it is dead, has
 //! a slow disk or lags behind the writer. If it sends nothing, it is left after the hedging delay of range reads. If the
-//! link may be the cause, it gets the [lateness](crate::read::stripe::Stripe::lateness) of its stripe: a second or more.
+//! link may be the cause, it gets the [lateness](crate::ledger::read::stripe::Stripe::lateness) of its stripe: a second or more.
 
 use inkfast_protocol::EntryId;
 use inkfast_wire::StallTimer;
@@ -10,7 +10,7 @@ use tokio::time::{Duration, Instant};
 
 use super::{Response, TailDriver};
 use crate::bookies::push_stream::notice_interval_ms;
-use crate::read::reader::HEDGING_DELAY;
+use crate::ledger::read::reader::HEDGING_DELAY;
 
 /// How long a confirmed entry may be missing before its whole write set is asked once more.
 const OVERDUE: Duration = Duration::from_secs(30);

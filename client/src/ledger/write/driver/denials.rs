@@ -20,7 +20,7 @@ impl WriterDriver {
 
     /// Handles the denial of a metadata request. `may_be_changed` means that an earlier change has an unknown
     /// outcome.
-    pub(in crate::write) fn on_metastore_denial(&mut self, why: String, may_be_changed: bool) {
+    pub(in crate::ledger::write) fn on_metastore_denial(&mut self, why: String, may_be_changed: bool) {
         let error = Error::PermissionDenied(why);
         self.deny(error.clone());
         self.on_event(|writer| writer.on_metastore_error(error.to_string()));

@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use super::{LogTaskRequest, MetadataRequest, WriterDriver};
 use crate::Error;
 use crate::bookies::Bookies;
-use crate::write::confirmations::Outcome;
+use crate::ledger::write::confirmations::Outcome;
 
 /// How far a ledger may exceed its size limit while the next one is prepared: by a quarter, or by this many bytes if
 /// that is more. So only a burst has to wait for a roll.
@@ -120,7 +120,7 @@ impl WriterDriver {
     }
 
     /// Continues in the next ledger. `metadata_requests` takes its requests.
-    pub(in crate::write) fn continue_in(
+    pub(in crate::ledger::write) fn continue_in(
         &mut self,
         segment: OpenSegment,
         unwritable: &[UnwritableBookie],
@@ -183,7 +183,7 @@ impl WriterDriver {
     }
 
     /// Fails the writer, because the runtime of its tasks has ended. Records may be in the log all the same.
-    pub(in crate::write) fn end_with_runtime(&mut self) {
+    pub(in crate::ledger::write) fn end_with_runtime(&mut self) {
         self.warn_of_unconfirmed();
         self.writer.detach();
         self.abandon(Error::RuntimeEnded { begun: false });

@@ -9,7 +9,7 @@ use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::time::timeout;
 
 use crate::bookies::test_bookie;
-use crate::read::LedgerReader;
+use crate::ledger::read::LedgerReader;
 use crate::{Budgets, Deadlines, test_ledger};
 
 /// Has one confirmed entry, but says so only when it is asked, and pushes it only on later streams.
