@@ -289,6 +289,74 @@ fn circles(imports: &Imports) -> BTreeSet<Vec<&String>> {
     circles
 }
 
+/// The code of ledgers, which logs are built on.
+const LEDGER_CODE: &[&str] = &[
+    "client/src/ledger",
+    "client/src/bookies",
+    "client/src/placement",
+    "client/protocol/src/gate",
+    "client/protocol/src/reader",
+    "client/protocol/src/recovery",
+    "client/protocol/src/tail",
+    "client/protocol/src/writer",
+];
+
+/// A ledger's metadata and its label store the log that it belongs to. Its code may pass these on, and knows no more.
+#[test]
+fn the_code_of_ledgers_knows_nothing_of_logs() {
+    let sources = sources();
+    let mut found = Vec::new();
+    for prefix in LEDGER_CODE {
+        let files = Vec::from_iter(sources.iter().filter(|(path, _)| path.starts_with(prefix)));
+        assert!(!files.is_empty(), "{prefix} has no files");
+        for (path, text) in files {
+            let names = names_of_logs(text.parse().unwrap());
+            found.extend(names.iter().map(|name| format!("{path}: {name}")));
+        }
+    }
+    assert!(found.is_empty(), "move this to `log/`: {found:#?}");
+}
+
+#[test]
+fn a_name_of_logs_is_found_in_code_but_not_in_text() {
+    for (text, is_found) in [
+        ("use inkfast_protocol::log::Fate;", true),
+        ("fn f() { crate::Log::new() }", true),
+        ("struct A { link: Option<Link> }", true),
+        ("fn f(it: OpenSegment) {}", true),
+        ("fn roll_if_full() {}", true),
+        ("fn f() { warn!(log = metadata.log, \"roll its log\") }", false),
+        ("/// A Log rolls.\nstruct Backlog(Option<SegmentLabel>, LinkWaits);", false),
+    ] {
+        assert_eq!(!names_of_logs(text.parse().unwrap()).is_empty(), is_found, "{text}");
+    }
+}
+
+/// Returns the identifiers that name the module `log`, one of its types, a segment or a roll.
+fn names_of_logs(tokens: TokenStream) -> Vec<String> {
+    let tokens = Vec::from_iter(tokens);
+    let mut found = Vec::new();
+    for (at, token) in tokens.iter().enumerate() {
+        match token {
+            TokenTree::Group(group) => found.extend(names_of_logs(group.stream())),
+            TokenTree::Ident(ident) => {
+                let name = ident.to_string();
+                let is_module =
+                    name == "log" && tokens[at + 1..].first_chunk().is_some_and(is_path_separator);
+                let is_type =
+                    name == "Link" || ["Log", "Segment", "Roll"].iter().any(|it| name.contains(it));
+                let is_roll =
+                    name.split('_').any(|word| ["roll", "rolled", "rolling"].contains(&word));
+                if name != "SegmentLabel" && (is_module || is_type || is_roll) {
+                    found.push(name);
+                }
+            }
+            TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+        }
+    }
+    found
+}
+
 #[test]
 fn every_crate_has_its_layer_and_the_workspace_lints() {
     let manifest: toml::Table = read(&root().join("Cargo.toml")).parse().unwrap();

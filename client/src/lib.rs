@@ -173,12 +173,12 @@ pub use inkfast_protocol::log::Outcome;
 pub use inkfast_protocol::{Group, PAYLOAD_BYTES_MAX, Replication};
 pub use inkfast_wire::{Identity, IdentityError, LossLimit, Role};
 pub use items::Items;
+pub use ledger::write::WriterStatus;
 pub use log::{
     Append, ArchiveSource, BatchWriter, Campaign, CommandAppend, CommandPosition, Consumer, Cursor,
     CursorVersion, Leader, Log, LogInfo, LogOptions, LogReader, LogWriter, Properties, Record,
     Records, Reserved, Retention, RetentionStatus, SegmentInfo, Start, TakeOver,
 };
-pub use ledger::write::WriterStatus;
 
 /// Disaster recovery after the permanent loss of bookies.
 ///
@@ -203,8 +203,8 @@ pub mod internal {
         warn_of_future_time,
     };
     pub use crate::clock::unix_time_ms;
-    pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
     pub use crate::ledger::read::ReadEnd;
+    pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
     pub use crate::runtime::start_runtime;
 }
 

@@ -68,6 +68,7 @@ mod restore;
 mod retention;
 mod roll;
 mod segment_end;
+mod succession;
 mod take_over;
 mod task;
 mod times;

@@ -1,5 +1,5 @@
 //! The writer: appends entries to a ledger, confirms them in order, replaces failed bookies, and
-//! closes the ledger. The writer of a [log](crate::log) continues in the next ledger.
+//! closes the ledger. It can also continue in a successor, a new ledger that its owner supplies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,6 +58,8 @@ pub struct Writer {
     /// The first pending entry that was not sent, because the ledger has reached the length `hold_after`.
     held_from: Option<EntryId>,
     phase: Phase,
+    /// The owner supplies a successor when the ledger cannot be written.
+    has_successors: bool,
     /// The ensemble change whose outcome is unknown.
     change: Option<Change>,
     /// Bookies were requested for the vacant places.
@@ -95,7 +97,7 @@ struct PlaceState {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Writing,
-    /// The ledger gets no more entries. Appends wait for the log's next ledger.
+    /// The ledger gets no more entries. Appends wait for a successor.
     Detached,
     /// An append has failed. The writer can only be closed.
     Failed(WriteError),
@@ -162,6 +164,7 @@ impl Writer {
             confirmed_length: 0,
             sent_confirmed: None,
             phase: Phase::Writing,
+            has_successors: false,
             change: None,
             choosing: false,
             metadata_error: None,
@@ -190,7 +193,7 @@ impl Writer {
     /// that it shares a [run](crate::Run) with the entries that follow.
     pub fn stage(&mut self, payload: &[u8], now_ms: u64) -> Result<EntryId, WriteError> {
         match &self.phase {
-            // A detached writer is between two ledgers of a log, and keeps the entry for the next one.
+            // A detached writer is between two ledgers, and keeps the entry for the next one.
             Phase::Writing | Phase::Detached => {}
             Phase::Failed(error) => return Err(error.clone()),
             Phase::Closing | Phase::Closed => return Err(WriteError::Closed),
@@ -386,8 +389,8 @@ impl Writer {
         self.version
     }
 
-    /// Gives up on the ledger because too few bookies were writable for too long. Pending appends fail or, in a
-    /// log, wait for the next ledger.
+    /// Gives up on the ledger because too few bookies were writable for too long. Pending appends fail, or wait
+    /// for a successor if the writer [has any](Self::with_successors).
     pub fn give_up(&mut self) {
         if self.phase != Phase::Writing {
             return;
@@ -412,11 +415,10 @@ impl Writer {
         self.fail(error);
     }
 
-    /// Stops writing to the ledger. The writer of a log asks for the next ledger, unless it is fenced or closed. In all
+    /// Stops writing to the ledger. A writer with successors asks for one, unless it is fenced or closed. In all
     /// other cases, the unconfirmed appends fail.
     fn fail(&mut self, error: WriteError) {
-        let has_next_ledger = self.metadata.log.is_some();
-        if has_next_ledger && !matches!(error, WriteError::Fenced | WriteError::Closed) {
+        if self.has_successors && !matches!(error, WriteError::Fenced | WriteError::Closed) {
             self.phase = Phase::Detached;
             self.actions.push_back(WriterAction::NeedLedger(error));
             return;

@@ -133,7 +133,7 @@ impl SendQueue {
         Self::new(Replication::new(1, 1, 1).expect("one replica is valid"))
     }
 
-    /// Makes the queue of a log's next ledger. It keeps the link's progress, on which a pending close depends.
+    /// Makes the queue of a ledger's successor. It keeps the link's progress, on which a pending close depends.
     pub(crate) fn successor(&self, replication: Replication) -> Self {
         let link_progressed_at = self.link_progressed_at();
         let next = Self::new(replication);

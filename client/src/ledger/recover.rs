@@ -1,4 +1,17 @@
 //! Ledger recovery: drives the protocol's recovery over the network.
+//!
+//! # The path of a recovery
+//! One loop in this file carries out the actions of [`Recovery`], and [`streams`] has its requests to the bookies.
+//! 1. A compare-and-set marks the ledger as in recovery. From then on, the writer cannot change its ensemble.
+//! 2. The protocol's `recovery/fencing.rs` fences the last ensemble, until no write set has an ack quorum left. A bookie
+//!    responds once the protocol's `gate.rs` has made the fence durable, with its last add confirmed.
+//! 3. `recovery/forward_read.rs` reads on from the highest of these, until so many bookies lack an entry that it cannot
+//!    have been confirmed.
+//! 4. `recovery/write_back.rs` writes each entry that was found to an ack quorum, and replaces bookies that fail.
+//! 5. A second compare-and-set closes the ledger, and publishes the replacements. If another recovery has won that
+//!    race, this one returns the stored end.
+//!
+//! [`forced_end`] closes a ledger whose recovery needs bookies that are lost for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 

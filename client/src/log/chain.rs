@@ -79,7 +79,7 @@ impl Chain {
         let cached = self.cache.lock().ledgers.get(&segment.ledger).cloned();
         // After a rollback of the metastore, the cached ledger may be another one with the same id.
         if let Some(reader) = cached
-            && reader.is_segment(&self.log.name, segment)
+            && reader.has_metadata(|metadata| segment.is(&self.log.name, metadata))
             && suffices(&reader)
         {
             return Ok(reader);

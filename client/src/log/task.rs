@@ -19,12 +19,13 @@ use tokio::time::{Duration, Instant, sleep_until};
 use super::chain::Chain;
 use super::next_ledger::{prepare_in_place, prepare_ledger};
 use super::operations::{run, run_with};
+use super::succession::{NO_NEXT_LEDGER, new_ledger, reason_to_roll, size_limit};
 use super::{Log, LogOptions};
 use crate::Error;
 use crate::client::PreparedLedger;
 use crate::directives::DirectiveWatch;
+use crate::ledger::write::{OwnerRequest, WriterDriver, continue_in};
 use crate::warnings::{Cause, warn_once};
-use crate::ledger::write::{LogTaskRequest, WriterDriver, continue_in};
 
 /// The least age at which a segment is ended.
 const AGE_MIN: Duration = Duration::from_secs(1);
@@ -64,17 +65,17 @@ pub(super) struct LogTask {
 
 impl LogTask {
     /// Creates the task of a writer that has just taken over. `known` is the log's metadata after the takeover.
-    /// `rolling` is the lock that a roll holds exclusively while it switches ledgers.
+    /// The driver notifies `wake` when it has a request. `rolling` is the lock that a roll holds exclusively while it
+    /// switches ledgers.
     pub(super) fn new(
         chain: Chain,
         options: LogOptions,
         known: VersionedLog,
         driver: &Arc<Mutex<WriterDriver>>,
+        wake: Arc<Notify>,
         rolling: Arc<RwLock<()>>,
     ) -> Self {
         let log = chain.log.clone();
-        // The driver notifies `wake` when it has work for this task.
-        let wake = driver.lock().enable_rolling(options.segment_bytes);
         // Directives are the segment limits of the log's retention policy, and requests to roll.
         let directives = log.client.watch_directives(known.value.id);
         let mut task = Self {
@@ -131,17 +132,17 @@ impl LogTask {
             }
 
             let Some(driver) = self.driver.upgrade() else { return };
-            let duty = driver.lock().log_duty();
-            match duty {
-                Some(LogTaskRequest::Roll(why)) => tokio::select! {
+            let request = driver.lock().next_request();
+            match request {
+                Some(OwnerRequest::Successor(need)) => tokio::select! {
                     biased;
                     // If the writer fails, stop the roll: no append waits for it any more. The settlement then finds
                     // out whether the roll has added its ledger.
                     () = failed(self.driver.clone()) => {}
-                    () = Box::pin(self.roll(&driver, why)) => {}
+                    () = Box::pin(self.roll(&driver, reason_to_roll(need))) => {}
                 },
                 // The writer has failed. Only the outcome of its unconfirmed records remains to be found.
-                Some(LogTaskRequest::Settle) => return Box::pin(self.settle(&driver)).await,
+                Some(OwnerRequest::Settlement) => return Box::pin(self.settle(&driver)).await,
                 None => {}
             }
         }
@@ -160,8 +161,8 @@ impl LogTask {
 
         // A retention policy can lower the writer's own limit. A log with too many segments does not roll by size.
         let bytes = self.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
-        let size_limit = if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX };
-        driver.enable_rolling(size_limit);
+        let bytes = if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX };
+        driver.limit_size(size_limit(bytes));
 
         if directives.roll == Some(driver.ledger()) {
             self.end_segment(driver, "roll requested");
@@ -180,7 +181,7 @@ impl LogTask {
     fn end_segment(&mut self, driver: &mut WriterDriver, why: &str) {
         if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
             self.is_due = true;
-            driver.request_roll(why.to_owned());
+            driver.request_successor(why.to_owned());
         }
     }
 
@@ -237,7 +238,13 @@ impl LogTask {
                 self.rolled_at = Instant::now();
                 self.is_due = false;
                 let catalog = self.log.client.catalog().clone();
-                continue_in(driver, catalog, segment, &details.unwritable);
+                let first_position = segment.log.value.last().first;
+                continue_in(
+                    driver,
+                    catalog,
+                    new_ledger(segment, details.unwritable),
+                    first_position,
+                );
                 self.apply_limits(&mut driver.lock());
                 return;
             }
@@ -277,9 +284,9 @@ impl LogTask {
         if error.is_permission_denied() {
             return driver.lock().deny(error);
         }
-        driver.lock().note_obstacle(format!("{why}; the log has no next ledger: {error}"));
+        driver.lock().note_obstacle(format!("{why}; {NO_NEXT_LEDGER}: {error}"));
         self.backoff.wait().await;
-        driver.lock().request_roll(why);
+        driver.lock().request_successor(why);
     }
 
     /// Fails the appends, because the log cannot continue in another ledger.

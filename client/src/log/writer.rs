@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::{Link, OpenSegment, Seal};
+use inkfast_protocol::log::{OpenSegment, Seal};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{LedgerId, LedgerState, MetadataVersion};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
@@ -20,8 +20,9 @@ use super::announcer::Announcer;
 use super::chain::Chain;
 use super::operations::run;
 use super::records::{self, Records};
+use super::succession;
 use super::task::{LogTask, failed};
-use crate::ledger::write::{Confirmations, NewLedger, PendingAppend, Sending, WriterStatus};
+use crate::ledger::write::{Confirmations, PendingAppend, Sending, WriterStatus};
 use crate::{Error, LedgerWriter};
 
 /// Appends what a wrapper of the writer has accepted, and waits for the outcome.
@@ -84,18 +85,21 @@ impl LogWriter {
         options: super::LogOptions,
         announcer: Option<Announcer>,
     ) -> Self {
-        let OpenSegment { log: log_metadata, ledger: created } = segment;
+        let log_metadata = segment.log.clone();
         let epoch = log_metadata.value.epoch;
-        let ledger_version = created.version;
+        let ledger_version = segment.ledger.version;
 
         // If the writer is dropped, its unconfirmed records may or may not be in the log.
         let outcome_if_dropped =
             move |position| Err(Error::Unknown { epoch: epoch.get(), position });
         let confirmations = Confirmations::new(log_metadata.value.last().first, outcome_if_dropped);
-        // The bookies store the link, which says where the ledger belongs in its log.
-        let link = Some(Link { revision: log_metadata.version.0, ..log_metadata.value.link() });
-        let ledger = NewLedger { created, unwritable, confirmations, link };
-        let writer = LedgerWriter::start_with(log.client.bookies(), ledger);
+        let wake = Arc::default();
+        let writer = LedgerWriter::start_with(
+            log.client.bookies(),
+            succession::new_ledger(segment, unwritable),
+            confirmations,
+            Some(succession::of_log(&wake)),
+        );
 
         // The log's task rolls the log, and determines the outcome of unconfirmed records after a failure.
         let chain = Chain::new(log);
@@ -105,6 +109,7 @@ impl LogWriter {
             options,
             log_metadata,
             writer.driver(),
+            wake,
             Arc::clone(&rolling),
         );
         let task = chain.log.client.runtime().spawn(task.run()).abort_handle();

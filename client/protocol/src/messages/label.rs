@@ -4,11 +4,10 @@ use super::{LedgerLabel, SegmentLabel};
 use crate::log::{Link, Segment, check_name};
 use crate::{LedgerId, LedgerMetadata, Placement};
 
-impl LedgerLabel {
-    /// Creates the label of a ledger. A segment of a log has a `link`.
-    pub fn new(metadata: &LedgerMetadata, link: Option<Link>) -> Self {
-        // The label describes a segment only if both the log's name and the link are known.
-        let segment = metadata.log.clone().zip(link).map(|(name, link)| SegmentLabel {
+impl SegmentLabel {
+    /// Creates the part of a ledger's label that says where it belongs in the log with this name.
+    pub fn new(name: String, link: Link) -> Self {
+        Self {
             name,
             log: link.log.get(),
             previous: link.previous.map(LedgerId::get),
@@ -16,7 +15,16 @@ impl LedgerLabel {
             epoch: link.segment.epoch.get(),
             gap: link.segment.gap,
             revision: link.revision,
-        });
+        }
+    }
+}
+
+impl LedgerLabel {
+    /// Creates the label of a ledger. A segment of a log has a `link`.
+    pub fn new(metadata: &LedgerMetadata, link: Option<Link>) -> Self {
+        // The label describes a segment only if both the log's name and the link are known.
+        let segment =
+            metadata.log.clone().zip(link).map(|(name, link)| SegmentLabel::new(name, link));
 
         let Placement { strict_racks, survive_rack_loss, group } = metadata.placement();
         Self {

@@ -28,8 +28,8 @@ pub enum WriterAction {
     Confirm(EntryId),
     /// Report all unconfirmed appends as failed. Later appends fail as well.
     Fail(WriteError),
-    /// The ledger is no longer writable, for the given reason. [Roll](crate::log::Roll) its log; the
-    /// unconfirmed entries wait for the next ledger.
+    /// The ledger is no longer writable, for the given reason. Supply a successor with
+    /// [`Writer::continue_in`]; the unconfirmed entries wait for it.
     NeedLedger(WriteError),
     /// Choose bookies for the [vacant places](Writer::vacant_places), and call [`Writer::on_chosen`] as soon as
     /// any are available.

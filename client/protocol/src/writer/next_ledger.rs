@@ -1,7 +1,7 @@
-//! How the writer of a log continues in the next ledger.
+//! How a writer continues in a successor: the next ledger, which its owner supplies.
 //!
-//! One transaction closes the ledger and appends the next one. It may be applied as soon as it is sent, so
-//! the last entry is fixed first: from then on, no entries are sent and acknowledgements are ignored.
+//! The owner closes the ledger and creates the next one in one transaction. That may be applied as soon as it is
+//! sent, so the last entry is fixed first: from then on, no entries are sent and acknowledgements are ignored.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -10,6 +10,13 @@ use super::{Phase, PlaceState, WriteError, Writer};
 use crate::{LedgerMetadata, Refusal, Run, Tenure, VersionedLedger};
 
 impl Writer {
+    /// Makes the writer ask for a successor when its ledger cannot be written, instead of failing its appends.
+    #[must_use]
+    pub const fn with_successors(mut self) -> Self {
+        self.has_successors = true;
+        self
+    }
+
     /// Stops writing to the ledger at the last add confirmed. Returns the metadata to close it with and the
     /// expected version, or `None` if the writer has failed or is closed.
     ///
@@ -64,6 +71,7 @@ impl Writer {
             actions,
             written_at_ms,
             hold_after,
+            has_successors: self.has_successors,
             ..Self::with_places(places, version, metadata)
         };
         self.choose();

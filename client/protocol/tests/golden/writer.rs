@@ -92,7 +92,9 @@ impl goldenscript::Runner for Runner {
             Input::Write { without } => {
                 let metadata = self.metastore.metadata.clone();
                 let version = self.metastore.version;
-                self.writer = Some(Writer::new(&failed(*without), version, metadata));
+                let is_of_log = metadata.log.is_some();
+                let writer = Writer::new(&failed(*without), version, metadata);
+                self.writer = Some(if is_of_log { writer.with_successors() } else { writer });
             }
             Input::OfLog => self.metastore.metadata.log = Some("orders".to_owned()),
             Input::Detach => {

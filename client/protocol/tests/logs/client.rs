@@ -28,7 +28,7 @@ pub(crate) enum Event {
 impl Client {
     pub(crate) fn new(OpenSegment { log, ledger }: OpenSegment) -> Self {
         let first = log.value.last().first;
-        let writer = Writer::new(&BTreeMap::new(), ledger.version, ledger.value);
+        let writer = Writer::new(&BTreeMap::new(), ledger.version, ledger.value).with_successors();
         Self { writer, log, first, sent: VecDeque::new(), acknowledgements: VecDeque::new() }
     }
 

@@ -221,7 +221,7 @@ fn an_ended_ledger_sends_only_its_confirmed_entries() {
 }
 
 #[test]
-fn the_progress_of_the_link_outlasts_a_roll() {
+fn the_progress_of_the_link_outlasts_a_ledger() {
     let queue = SendQueue::single();
     let now = Instant::now();
     replica(&queue, 0).on_link_wait(EntryId::FIRST, now);

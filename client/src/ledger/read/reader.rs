@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_protocol::log::Segment;
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
     VersionedLedger,
@@ -143,9 +142,9 @@ impl LedgerReader {
         self.known(|known| (&known.metadata.value).into())
     }
 
-    /// Returns whether the ledger is this segment of a log.
-    pub(crate) fn is_segment(&self, log: &str, segment: &Segment) -> bool {
-        self.known(|known| segment.is(log, &known.metadata.value))
+    /// Returns whether the known metadata satisfies a condition.
+    pub(crate) fn has_metadata(&self, is_match: impl FnOnce(&LedgerMetadata) -> bool) -> bool {
+        self.known(|known| is_match(&known.metadata.value))
     }
 
     /// Notes metadata that was read, unless newer metadata is known. Fails if the metastore has given the id to another

@@ -10,12 +10,12 @@ use tokio::sync::RwLock;
 
 use super::WriterDriver;
 
-/// Watches the metadata of the writer's ledger, until the writer has failed or is dropped. A log holds `rolling` for
-/// writing while it continues in another ledger. `created` is the version of a ledger that was just created.
+/// Watches the metadata of the writer's ledger, until the writer has failed or is dropped. The owner holds `switching`
+/// for writing while it supplies a successor. `created` is the version of a ledger that was just created.
 pub(super) async fn watch_fence(
     catalog: Catalog,
     driver: Weak<Mutex<WriterDriver>>,
-    rolling: Arc<RwLock<()>>,
+    switching: Arc<RwLock<()>>,
     mut created: Option<MetadataVersion>,
 ) {
     // This returns `None` once the writer is dropped.
@@ -26,14 +26,14 @@ pub(super) async fn watch_fence(
             if versions.next().await.is_ok_and(|update| update.value.state == LedgerState::Open) {
                 continue;
             }
-            // A roll closes the ledger too, which is not a fence. Wait until a roll in progress has finished.
-            let _rolling_guard = rolling.read().await;
+            // The owner closes the ledger too, which is not a fence. Wait until a switch in progress has finished.
+            let _switching_guard = switching.read().await;
             let Some(driver) = driver.upgrade() else { return };
             let mut driver = driver.lock();
             if driver.failure().is_some() {
                 return;
             }
-            // After a roll, watch the new ledger instead.
+            // After a switch, watch the successor instead.
             if driver.ledger() != watched {
                 break;
             }

@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, Weak};
 
-use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
 use inkfast_protocol::VersionedLedger;
-use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::writer::{CasOutcome, Writer};
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
+use super::confirmations::Confirmations;
+use super::driver::succession::Succession;
 use super::driver::{MetadataRequest, NewLedger, NextRun, WriterDriver};
 use super::timers::Timers;
 use crate::Error;
@@ -21,13 +21,17 @@ use crate::bookies::Bookies;
 const METADATA_REQUESTS_MAX: usize = 1;
 
 /// Starts to write a ledger. The tasks end when the driver is dropped.
-pub(super) fn start(bookies: &Bookies, ledger: NewLedger) -> Arc<Mutex<WriterDriver>> {
+pub(super) fn start(
+    bookies: &Bookies,
+    ledger: NewLedger,
+    confirmations: Confirmations,
+    succession: Option<Succession>,
+) -> Arc<Mutex<WriterDriver>> {
     let (wake, woken) = watch::channel(());
     let (requests, request_receiver) = mpsc::channel(METADATA_REQUESTS_MAX);
-    let is_log = ledger.created.value.log.is_some();
-    let timers = Timers::new(bookies.clone(), wake, is_log);
+    let timers = Timers::new(bookies.clone(), wake, succession.is_some());
     let created = ledger.created.clone();
-    let driver = WriterDriver::new(bookies, ledger, timers, requests);
+    let driver = WriterDriver::new(bookies, ledger, confirmations, succession, timers, requests);
     driver.lock().start();
 
     let registry_changes = bookies.connections().registry().changes();
@@ -45,17 +49,17 @@ pub(super) fn start(bookies: &Bookies, ledger: NewLedger) -> Arc<Mutex<WriterDri
     driver
 }
 
-/// Continues in the next ledger of a log. `unwritable` are its bookies that were down when it was prepared.
+/// Continues in a successor, whose first entry has `first_position`.
 pub(crate) fn continue_in(
     driver: &Arc<Mutex<WriterDriver>>,
     catalog: Catalog,
-    segment: OpenSegment,
-    unwritable: &[UnwritableBookie],
+    successor: NewLedger,
+    first_position: u64,
 ) {
     // Each ledger has its own metadata task. The previous one ends, because the driver drops the sender of its channel.
     let (requests, request_receiver) = mpsc::channel(METADATA_REQUESTS_MAX);
-    let created = segment.ledger.clone();
-    driver.lock().continue_in(segment, unwritable, requests);
+    let created = successor.created.clone();
+    driver.lock().continue_in(successor, first_position, requests);
     tokio::spawn(run_metadata_requests(Arc::downgrade(driver), catalog, created, request_receiver));
 }
 
@@ -114,7 +118,7 @@ async fn run_metadata_requests(
     let with_driver = |event: &dyn Fn(&mut WriterDriver)| {
         if let Some(driver) = driver.upgrade() {
             let mut driver = driver.lock();
-            // The writer of a log may be in another ledger by now.
+            // The writer may be in a successor by now.
             if driver.ledger() == ledger {
                 event(&mut driver);
             }

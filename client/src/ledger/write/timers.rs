@@ -1,9 +1,9 @@
 //! The timers of a writer: one fails appends that have waited for too long, the other sends the
 //! last add confirmed while nothing is appended.
 //!
-//! The appends to a log wait for the quorum deadline and a [last chance](LAST_CHANCE), whichever ledgers they
-//! wait for. A ledger gets a third of the deadline, so that there is time for another one. Then the writer has
-//! as long as a last chance to determine the outcome of the records.
+//! If the writer has successors, its appends wait for the quorum deadline and a [last chance](LAST_CHANCE), whichever
+//! ledgers they wait for. A ledger gets a third of the deadline, so that there is time for another one. Then the owner
+//! has as long as a last chance to determine the outcome of the entries.
 
 use std::sync::atomic::Ordering;
 
@@ -35,11 +35,11 @@ pub(super) struct Timers {
     appended_at: Instant,
     /// When the last add confirmed was last sent without an entry.
     announced_at: Instant,
-    /// Whether the writer is that of a log, which can continue in another ledger.
-    has_next_ledger: bool,
+    /// Whether the writer can continue in a successor.
+    has_successors: bool,
     /// When this expires, the ledger has confirmed nothing for too long.
     ledger: StallTimer,
-    /// When this expires, the appends to a log fail, in whichever ledger they are.
+    /// When this expires, the appends of a writer with successors fail, in whichever ledger they are.
     appends: StallTimer,
     /// Whether the writer counts as active in the client.
     is_active: bool,
@@ -48,7 +48,7 @@ pub(super) struct Timers {
 /// What has waited for too long.
 pub(super) enum Overdue {
     Ledger,
-    /// The appends to a log, whichever ledger they wait for.
+    /// The appends of a writer with successors, whichever ledger they wait for.
     Appends,
 }
 
@@ -64,9 +64,8 @@ pub(super) struct Waiting {
 }
 
 impl Timers {
-    /// Creates the timers of an idle writer. The first append sets the deadlines. `has_next_ledger` is true for the
-    /// writer of a log, which can continue in another ledger.
-    pub(super) fn new(bookies: Bookies, wake: watch::Sender<()>, has_next_ledger: bool) -> Self {
+    /// Creates the timers of an idle writer. The first append sets the deadlines.
+    pub(super) fn new(bookies: Bookies, wake: watch::Sender<()>, has_successors: bool) -> Self {
         let now = Instant::now();
         let quorum_deadline = bookies.connections().deadlines().quorum;
         Self {
@@ -75,7 +74,7 @@ impl Timers {
             scheduled_at: None,
             appended_at: now,
             announced_at: now,
-            has_next_ledger,
+            has_successors,
             ledger: StallTimer::start(quorum_deadline, now),
             appends: StallTimer::start(quorum_deadline.saturating_add(LAST_CHANCE), now),
             is_active: false,
@@ -103,8 +102,8 @@ impl Timers {
         now
     }
 
-    /// Notes that the log continues in another ledger. The appends do not get more time for that.
-    pub(super) fn on_next_ledger(&mut self) {
+    /// Notes that the writer continues in a successor. The appends do not get more time for that.
+    pub(super) fn on_successor(&mut self) {
         self.ledger = StallTimer::start(self.ledger_deadline(), Instant::now());
     }
 
@@ -127,7 +126,7 @@ impl Timers {
         Some(Overdue::Ledger)
     }
 
-    /// Returns how long the writer of a log may take to determine the outcome of its records.
+    /// Returns how long the owner may take to determine the outcome of the unconfirmed entries.
     pub(super) fn time_to_settle(&self) -> Duration {
         let fail_at = self.bookies.connections().clock().expires_at(self.appends, None);
         fail_at.saturating_duration_since(Instant::now()) + LAST_CHANCE
@@ -228,9 +227,9 @@ impl Timers {
         ledger_at.min(appends_at)
     }
 
-    /// Returns when the appends to a log fail, unless that is after `limit`. Those to a plain ledger fail with it.
+    /// Returns when the appends fail, unless that is after `limit`. Without successors, they fail with their ledger.
     fn appends_expiry_by(&self, limit: Instant) -> Option<Instant> {
-        if self.has_next_ledger { self.expiry_by(self.appends, limit) } else { None }
+        if self.has_successors { self.expiry_by(self.appends, limit) } else { None }
     }
 
     /// Returns when a timer expires, unless that is after `limit`.
@@ -245,7 +244,7 @@ impl Timers {
 
     fn ledger_deadline(&self) -> Duration {
         let quorum_deadline = self.bookies.connections().deadlines().quorum;
-        quorum_deadline / if self.has_next_ledger { 3 } else { 1 }
+        quorum_deadline / if self.has_successors { 3 } else { 1 }
     }
 }
 

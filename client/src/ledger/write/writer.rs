@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::WriterStatus;
 use super::confirmations::{Confirmations, PendingAppend};
 use super::driver::group::Sending;
+use super::driver::succession::Succession;
 use super::driver::{NewLedger, WriterDriver};
 use super::fence_watch::watch_fence;
 use super::{spans, tasks};
@@ -101,12 +102,22 @@ impl LedgerWriter {
         let outcome_if_dropped = move |_| Err(Error::Closed(ledger_target(ledger)));
         let first_position = 0;
         let confirmations = Confirmations::new(first_position, outcome_if_dropped);
-        Self::start_with(bookies, NewLedger { created, unwritable, confirmations, link: None })
+        Self::start_with(
+            bookies,
+            NewLedger { created, unwritable, label: None },
+            confirmations,
+            None,
+        )
     }
 
     /// Starts the writer of a new ledger, standalone or in a log, and its background tasks.
-    pub(crate) fn start_with(bookies: &Bookies, ledger: NewLedger) -> Self {
-        let driver = tasks::start(bookies, ledger);
+    pub(crate) fn start_with(
+        bookies: &Bookies,
+        ledger: NewLedger,
+        confirmations: Confirmations,
+        succession: Option<Succession>,
+    ) -> Self {
+        let driver = tasks::start(bookies, ledger, confirmations, succession);
         let budget = driver.lock().budget();
         let changed = driver.lock().changed();
         let failed = driver.lock().failed();
@@ -421,12 +432,12 @@ impl LedgerWriter {
     /// Starts the task that lets an idle writer notice that it was fenced, unless that task is running.
     pub(crate) fn watch_fence(
         &self,
-        rolling: impl FnOnce() -> Arc<RwLock<()>>,
+        switching: impl FnOnce() -> Arc<RwLock<()>>,
         created: Option<MetadataVersion>,
     ) {
         self.fence_watch.get_or_init(|| {
             let catalog = self.connections.catalog().clone();
-            let watch = watch_fence(catalog, Arc::downgrade(&self.driver), rolling(), created);
+            let watch = watch_fence(catalog, Arc::downgrade(&self.driver), switching(), created);
             self.connections.runtime().spawn(watch).abort_handle()
         });
     }

@@ -12,7 +12,7 @@ use crate::Error;
 const UPDATE_DELAY: Duration = Duration::from_millis(100);
 
 impl WriterDriver {
-    /// Fails the writer with a denial. The task of a log then tries to determine the outcome of its records.
+    /// Fails the writer with a denial. An owner that supplies successors then settles the unconfirmed entries.
     pub(crate) fn deny(&mut self, error: Error) {
         self.writer.detach();
         self.abandon(error);
@@ -20,12 +20,16 @@ impl WriterDriver {
 
     /// Handles the denial of a metadata request. `may_be_changed` means that an earlier change has an unknown
     /// outcome.
-    pub(in crate::ledger::write) fn on_metastore_denial(&mut self, why: String, may_be_changed: bool) {
+    pub(in crate::ledger::write) fn on_metastore_denial(
+        &mut self,
+        why: String,
+        may_be_changed: bool,
+    ) {
         let error = Error::PermissionDenied(why);
         self.deny(error.clone());
         self.on_event(|writer| writer.on_metastore_error(error.to_string()));
         // If a close has failed, report the denial as its cause, unless the close may have taken effect.
-        if let Some(Err(_)) = self.closed {
+        if let Some(Err(_)) = self.ending.closed {
             let error = if may_be_changed { self.error(WriteError::CloseUnknown) } else { error };
             self.end(Err(error));
         }

@@ -5,21 +5,87 @@
 
 use std::sync::Arc;
 
-use inkfast_protocol::log::Link;
-use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel, OpenSession};
+use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel, OpenSession, SegmentLabel};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Refusal, Tenure};
+use inkfast_protocol::writer::ByPlace;
+use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Places, Refusal, Replication, Tenure};
 
 use super::WriterDriver;
-use crate::bookies::{AddEvent, AddSession, denial, unconfirmed};
+use crate::bookies::{AddEvent, AddSession, Bookies, SendQueue, denial, unconfirmed};
 use crate::warnings::{Cause, warn_once};
+
+/// The add sessions of the current ledger.
+pub(super) struct Sessions {
+    /// The entries that the sessions have yet to send.
+    pub(super) send_queue: SendQueue,
+    /// The tenure of each place's add session; none before the first entry.
+    pub(super) tenures: ByPlace<Option<Tenure>>,
+    /// The places whose last acknowledgement said that a tail follows the ledger.
+    followed: Places,
+    /// What the ledger's owner adds to the label that the bookies store.
+    label: Option<SegmentLabel>,
+    /// The era of the metastore when it created the ledger.
+    era: u64,
+}
+
+impl Sessions {
+    pub(super) fn new(
+        bookies: &Bookies,
+        replication: Replication,
+        label: Option<SegmentLabel>,
+    ) -> Self {
+        Self {
+            send_queue: SendQueue::new(replication),
+            tenures: ByPlace::from_elem(None, replication.ensemble()),
+            followed: Places::default(),
+            label,
+            era: bookies.connections().catalog().latest_era(),
+        }
+    }
+
+    /// Replaces the sessions with those of a successor. The old queue lives on, to send a slow bookie the confirmed
+    /// entries of the previous ledger. A tail is expected to follow the writer into the successor.
+    pub(super) fn continue_in(
+        &mut self,
+        bookies: &Bookies,
+        replication: Replication,
+        label: Option<SegmentLabel>,
+    ) {
+        self.send_queue.close_at_confirmed();
+        self.send_queue = self.send_queue.successor(replication);
+        self.tenures = ByPlace::from_elem(None, replication.ensemble());
+        self.label = label;
+        self.era = bookies.connections().catalog().latest_era();
+    }
+
+    /// Returns whether a bookie has said that a tail follows the ledger.
+    pub(super) fn is_followed(&self) -> bool {
+        self.followed != Places::default()
+    }
+
+    /// Returns the request that opens an add session for the ledger's last fragment. `resumes_at` is the first
+    /// unconfirmed entry.
+    fn request(&self, metadata: &LedgerMetadata, resumes_at: EntryId) -> OpenSession {
+        let label =
+            Some(LedgerLabel { segment: self.label.clone(), ..LedgerLabel::new(metadata, None) });
+        let fragment = FragmentDescriptor::new(metadata.replication, metadata.last_fragment());
+        OpenSession {
+            ledger: metadata.ledger.get(),
+            writer: Some(metadata.writer.0.as_bytes().to_vec()),
+            fragment: Some(FragmentDescriptor { label, ..fragment }),
+            resumes_at: Some(resumes_at.get()),
+            era: self.era,
+            ..OpenSession::default()
+        }
+    }
+}
 
 impl WriterDriver {
     /// Opens the add sessions before there are entries for them. So an idle writer notices when a bookie
     /// fails, and the bookies know that the ledger has a writer: otherwise they recover it when one of
     /// them is lost.
     pub(super) fn open_all_sessions(&mut self) {
-        self.open_sessions(0..self.sessions.len());
+        self.open_sessions(0..self.sessions.tenures.len());
     }
 
     pub(super) fn open_sessions(&mut self, places: impl Iterator<Item = usize>) {
@@ -30,12 +96,21 @@ impl WriterDriver {
         }
     }
 
+    /// Returns the places whose add session is open in their current tenure.
+    pub(super) fn places_with_sessions(&self) -> Places {
+        let tenures = &self.sessions.tenures;
+        let is_current = |&place: &usize| {
+            tenures[place].is_some() && tenures[place] == self.writer.tenure(place)
+        };
+        (0..tenures.len()).filter(is_current).collect()
+    }
+
     /// Opens the add session of a place, unless it is open in this tenure.
     fn open_session(&mut self, place: usize, tenure: Tenure) {
-        if self.sessions[place] == Some(tenure) {
+        if self.sessions.tenures[place] == Some(tenure) {
             return;
         }
-        self.sessions[place] = Some(tenure);
+        self.sessions.tenures[place] = Some(tenure);
 
         let metadata = self.writer.metadata();
         let bookie = metadata.last_fragment().ensemble[place];
@@ -48,24 +123,12 @@ impl WriterDriver {
         });
 
         let first_unconfirmed = EntryId::after(self.last_add_confirmed());
-        let request = session_request(metadata, self.log.link, first_unconfirmed);
-        let request = OpenSession { era: self.era, ..request };
+        let request = self.sessions.request(metadata, first_unconfirmed);
         // The footprint lets the stream prefetch this driver into the CPU cache.
         let owner = Footprint::of_weak(&self.this);
-        let session = AddSession { request, queue: &self.send_queue, place, on_event, owner };
+        let session =
+            AddSession { request, queue: &self.sessions.send_queue, place, on_event, owner };
         self.bookies.open_session(bookie, session);
-    }
-
-    /// Lets the writer choose bookies again that have refused its ledger, and have restarted since. They may have
-    /// a new disk, or a new release.
-    pub(super) fn readmit_restarted(&mut self) {
-        let registry = self.bookies.connections().registry();
-        let has_restarted = |bookie: &BookieId, process: &mut String| {
-            registry.registration(*bookie).is_some_and(|found| found.process != *process)
-        };
-        for (bookie, _) in self.refused_by.extract_if(.., has_restarted) {
-            self.writer.readmit(bookie);
-        }
     }
 
     /// Passes a bookie's acknowledgement or refusal to the protocol's writer. A denial is first checked with the
@@ -79,21 +142,21 @@ impl WriterDriver {
     ) {
         match event {
             AddEvent::Added { first, last, is_followed } => {
-                if !self.in_flight.is_empty() {
+                if !self.appends.in_flight.is_empty() {
                     self.prefetch_parts();
                 }
                 let confirmed_before = self.last_add_confirmed();
-                self.confirmations.on_added(first, last, bookie);
+                self.appends.confirmations.on_added(first, last, bookie);
                 self.writer.on_added(place, tenure, first, last);
                 let replication = self.writer.metadata().replication;
                 let needs_all = replication.ack_quorum() == replication.write_quorum();
-                if needs_all && self.sessions.get(place) == Some(&Some(tenure)) {
-                    self.send_queue.acknowledge(place, last);
+                if needs_all && self.sessions.tenures.get(place) == Some(&Some(tenure)) {
+                    self.sessions.send_queue.acknowledge(place, last);
                 }
                 if is_followed {
-                    self.followed.insert(place);
+                    self.sessions.followed.insert(place);
                 } else {
-                    self.followed.remove(place);
+                    self.sessions.followed.remove(place);
                 }
 
                 // An acknowledgement that confirms nothing leads to no action. But if it reports a waiting tail, the
@@ -110,15 +173,17 @@ impl WriterDriver {
                     });
                 }
 
-                self.log_refusal(bookie, &refusal);
+                self.report_refusal(bookie, &refusal);
                 self.counts.bookie_failures += 1;
-                if !self.in_flight.is_empty() {
+                if !self.appends.in_flight.is_empty() {
                     self.counts.failures_since_confirm += 1;
                 }
                 if !refusal.is_temporary() {
                     // The process is recorded, so that the bookie can be chosen again once it has restarted.
                     let registration = self.bookies.connections().registry().registration(bookie);
-                    self.refused_by.insert(bookie, registration.unwrap_or_default().process);
+                    self.replacements
+                        .refused_by
+                        .insert(bookie, registration.unwrap_or_default().process);
                 }
                 self.writer.on_refused(place, tenure, refusal);
                 // Choose again for all vacant places: without this bookie, an ack quorum may need one that is resting.
@@ -129,7 +194,7 @@ impl WriterDriver {
     }
 
     /// Logs why a bookie has ended its session. A takeover or a deletion is normal, and needs no warning.
-    fn log_refusal(&self, bookie: BookieId, refusal: &Refusal) {
+    fn report_refusal(&self, bookie: BookieId, refusal: &Refusal) {
         let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
         let address = self.bookies.connections().registry().address(bookie);
         match refusal {
@@ -143,25 +208,5 @@ impl WriterDriver {
                 );
             }
         }
-    }
-}
-
-/// Returns the request that opens an add session for the ledger's last fragment. `link` says where the ledger belongs
-/// in its log, and is `None` for a standalone ledger. `resumes_at` is the first unconfirmed entry.
-fn session_request(
-    metadata: &LedgerMetadata,
-    link: Option<Link>,
-    resumes_at: EntryId,
-) -> OpenSession {
-    let fragment = metadata.last_fragment();
-    let label = Some(LedgerLabel::new(metadata, link));
-    let descriptor =
-        FragmentDescriptor { label, ..FragmentDescriptor::new(metadata.replication, fragment) };
-    OpenSession {
-        ledger: metadata.ledger.get(),
-        writer: Some(metadata.writer.0.as_bytes().to_vec()),
-        fragment: Some(descriptor),
-        resumes_at: Some(resumes_at.get()),
-        ..OpenSession::default()
     }
 }

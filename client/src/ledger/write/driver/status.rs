@@ -54,12 +54,12 @@ impl Counts {
 impl WriterDriver {
     /// Returns what the writer does at the moment.
     pub(crate) fn status(&self) -> WriterStatus {
-        let (unconfirmed_records, unconfirmed_bytes) = self.in_flight.size();
+        let (unconfirmed_records, unconfirmed_bytes) = self.appends.in_flight.size();
         WriterStatus {
             unconfirmed_records,
             unconfirmed_bytes,
-            oldest_unconfirmed: self.in_flight.oldest().map(|oldest| oldest.elapsed()),
-            end: self.next,
+            oldest_unconfirmed: self.appends.in_flight.oldest().map(|oldest| oldest.elapsed()),
+            end: self.appends.next,
             latency: self.counts.latency,
             bookies: self.writer.metadata().last_fragment().ensemble.clone(),
             missing_bookies: self.writer.vacant_places().iter().count(),

@@ -1,7 +1,7 @@
 //! Gives entries their timestamps, and holds them back while this machine's clock is in doubt.
 //!
 //! Suppose that the clock jumps ahead by a day, and the entries 7 and 8 are appended. If the clock is wrong, its time
-//! would be the log's for a day. If it is right, the earlier time would let a trim delete the entries too soon. So they
+//! would be that of all later entries for a day. If it is right, the earlier time would let a trim delete the entries too soon. So they
 //! are *undated*: they get their positions and their part of the budget at once, but are staged only after a new reading
 //! of the bookies' clocks. To a caller, this is like any other delay of a confirmation.
 
@@ -19,7 +19,7 @@ use crate::ledger::write::confirmations::PendingAppend;
 impl WriterDriver {
     /// Returns the timestamp of a new entry, or none if the entry must wait for a reading of the bookies' clocks.
     pub(super) fn timestamp(&self) -> Option<u64> {
-        if !self.undated.is_empty() {
+        if !self.appends.undated.is_empty() {
             return None;
         }
         let own_ms = unix_time_ms();
@@ -42,21 +42,20 @@ impl WriterDriver {
         span: Span,
     ) -> Result<PendingAppend, Error> {
         if let Some(failure) = self.failure() {
-            self.in_flight.refund(charge);
+            self.appends.in_flight.refund(charge);
             return Err(failure);
         }
-        if self.undated.is_empty() {
+        if self.appends.undated.is_empty() {
             self.read_clocks();
         }
-        self.undated.push(payload.to_vec());
+        self.appends.undated.push(payload.to_vec());
 
-        let entry = EntryId::new(self.next - self.confirmations.position(EntryId::FIRST));
-        self.next += 1;
-        self.metrics().on_append(payload.len());
-        self.timers.on_append(self.in_flight.is_empty());
-        self.in_flight.push(charge, self.timers.appended_at());
+        let entry =
+            EntryId::new(self.appends.next - self.appends.confirmations.position(EntryId::FIRST));
+        self.timers.on_append(self.appends.in_flight.is_empty());
+        let append = self.track(entry, payload.len(), charge, span);
         self.timers.schedule(self.waiting());
-        Ok(self.confirmations.append(entry, self.ledger(), span))
+        Ok(append)
     }
 
     /// Starts a task that reads the bookies' clocks, and then sends the undated entries.
@@ -73,16 +72,16 @@ impl WriterDriver {
     }
 
     fn send_undated(&mut self, time_ms: u64) {
-        let undated = mem::take(&mut self.undated);
-        if self.failure.is_some() {
+        let undated = mem::take(&mut self.appends.undated);
+        if self.ending.failure.is_some() {
             // The appends have failed with the writer.
             return;
         }
 
-        let first_position = self.next - undated.len() as u64;
+        let first_position = self.appends.next - undated.len() as u64;
         for (position, payload) in (first_position..).zip(undated) {
             let entry = self.writer.stage(&payload, time_ms).ok();
-            let staged_at = entry.map(|entry| self.confirmations.position(entry));
+            let staged_at = entry.map(|entry| self.appends.confirmations.position(entry));
             assert_eq!(staged_at, Some(position), "an undated entry keeps its position");
         }
         self.send_group();

@@ -1,0 +1,116 @@
+//! Chooses bookies for the places of those that have failed.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use inkfast_catalog::unwritable::UnwritableBookie;
+use inkfast_protocol::{BookieId, LedgerMetadata, Refusal};
+
+use super::WriterDriver;
+use crate::bookies::Bookies;
+use crate::placement::{self, Purpose, Rule, Vacancies};
+
+/// What the next choice of bookies depends on, besides the protocol's writer and the registry.
+#[derive(Default)]
+pub(super) struct Replacements {
+    /// The process of each bookie that has refused the ledger permanently.
+    pub(super) refused_by: BTreeMap<BookieId, String>,
+    /// Whether to choose bookies for the vacant places again, because the candidates may have changed.
+    must_choose: bool,
+}
+
+impl WriterDriver {
+    /// Defers the choice of bookies to the timers' task. When a bookie fails, thousands of ledgers need a replacement
+    /// at the same moment, and the stream's task has to notify all of them first.
+    pub(super) fn choose_soon(&mut self) {
+        self.replacements.must_choose = true;
+        self.timers.wake();
+    }
+
+    /// Makes the choice that was deferred, or that a change of the registry may allow.
+    pub(super) fn choose_if_due(&mut self, registry_changed: bool) {
+        let must_choose = mem::take(&mut self.replacements.must_choose) || registry_changed;
+        if must_choose && self.writer.is_choosing() {
+            self.choose_bookies();
+        }
+    }
+
+    /// Chooses bookies for the vacant places, as far as there are any.
+    fn choose_bookies(&mut self) {
+        // A bookie that has refused this ledger may accept it after a restart.
+        self.readmit_restarted();
+        let registry = self.bookies.connections().registry();
+        let metadata = self.writer.metadata();
+        let ensemble = &metadata.last_fragment().ensemble;
+        let mut candidates = registry.candidates(ensemble);
+
+        // Avoid a bookie that was recently too slow, as long as the other bookies still form an ack quorum.
+        let has_ack_quorum = self.writer.is_writable();
+        let excluded = self.writer.excluded_bookies();
+        candidates.retain(|candidate| {
+            let is_avoided = has_ack_quorum && candidate.is_resting;
+            !is_avoided && !excluded.contains(&candidate.bookie)
+        });
+
+        let mut places = self.writer.vacant_places();
+        let mut chosen = BTreeMap::new();
+        // Prefer the place's own bookie if it is available again: that changes neither the metadata nor the racks.
+        for place in self.writer.vacant_places().iter() {
+            let bookie = ensemble[place];
+            if candidates.iter().any(|candidate| candidate.bookie == bookie) {
+                chosen.insert(place, bookie);
+                places.remove(place);
+            }
+        }
+
+        // The remaining places need other bookies.
+        let vacancies = Vacancies { ensemble, sites: &registry.sites(ensemble), places };
+        chosen.extend(placement::replacements(
+            &candidates,
+            Rule::of(metadata),
+            &vacancies,
+            Purpose::Write,
+        ));
+        tracing::debug!(ledger = %self.ledger(), ?chosen, "replacement bookies chosen");
+        self.writer.on_chosen(&chosen);
+    }
+
+    /// Lets the writer choose bookies again that have refused its ledger, and have restarted since. They may have
+    /// a new disk, or a new release.
+    fn readmit_restarted(&mut self) {
+        let registry = self.bookies.connections().registry();
+        let has_restarted = |bookie: &BookieId, process: &mut String| {
+            registry.registration(*bookie).is_some_and(|found| found.process != *process)
+        };
+        for (bookie, _) in self.replacements.refused_by.extract_if(.., has_restarted) {
+            self.writer.readmit(bookie);
+        }
+    }
+}
+
+/// Returns the places without which a new ledger begins, and why. `unwritable` are its bookies that were down or
+/// read-only when it was prepared: some may be back.
+pub(super) fn failed_places(
+    bookies: &Bookies,
+    metadata: &LedgerMetadata,
+    unwritable: &[UnwritableBookie],
+) -> BTreeMap<usize, Refusal> {
+    let registry = bookies.connections().registry();
+    let mut failed = BTreeMap::new();
+    for (place, &bookie) in metadata.last_fragment().ensemble.iter().enumerate() {
+        let was_unwritable = unwritable.iter().any(|member| member.bookie == bookie);
+        if !was_unwritable {
+            continue;
+        }
+
+        // The registry has the bookie's current state. If the bookie is writable again, its place has not failed.
+        let Some(registration) = registry.registration(bookie) else {
+            failed.insert(place, Refusal::Unknown("the bookie is down".to_owned()));
+            continue;
+        };
+        if let Some(reason) = registration.read_only {
+            failed.insert(place, Refusal::ReadOnly(reason));
+        }
+    }
+    failed
+}
