@@ -1,6 +1,7 @@
 //! Visits every state of a situation, depth first.
+#![expect(clippy::print_stdout, reason = "a search prints its size, and the steps to a failure")]
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::fingerprint::Fingerprint;
@@ -16,10 +17,10 @@ pub(crate) type Goal = (&'static str, fn(&World) -> bool);
 
 struct Search<'a> {
     /// The fingerprints of the states that were found. Among ten million, two collide with a probability of 3 in a million.
-    found: HashSet<u64>,
+    found: BTreeSet<u64>,
     /// Most responses cause no action, and change at most their machine, which is deterministic. This maps the
     /// fingerprints of such a response and of the machine to the machine's next fingerprint.
-    silent_inputs: HashMap<(u64, u64), u64>,
+    silent_inputs: BTreeMap<(u64, u64), u64>,
     /// The steps from the first state to the current one.
     path: Vec<Step>,
     unreached: Vec<&'a Goal>,
@@ -30,8 +31,8 @@ pub(crate) fn search(situation: Situation, goals: &[Goal]) {
     let first = State::new(situation);
     let unreached = goals.iter().collect();
     let mut search = Search {
-        found: HashSet::new(),
-        silent_inputs: HashMap::new(),
+        found: BTreeSet::new(),
+        silent_inputs: BTreeMap::new(),
         path: Vec::new(),
         unreached,
     };
