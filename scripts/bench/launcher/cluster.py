@@ -6,7 +6,7 @@ import signal
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, BinaryIO, Literal
 
 from .processes import DEADLINE, Failure, Output, Process, Supervisor, require, within
 
@@ -28,6 +28,8 @@ class Daemon:
     # The daemon gets these environment variables in addition to those of the supervisor.
     variables: Mapping[str, object] = field(default_factory=dict)
     process: Process | None = None
+    # The daemon has printed this line at its latest start.
+    ready_line: str = ""
 
     @property
     def running(self) -> Process:
@@ -112,6 +114,7 @@ class Cluster:
         if not (ready := re.match(r"ready \w+ \S+:(\d+)", line or "")):
             raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")
         daemon.port = int(ready[1])
+        daemon.ready_line = ready.string
         self.supervisor.spawn(self._watch(process))
 
     async def _watch(self, process: Process) -> None:
@@ -124,10 +127,13 @@ class Cluster:
         status = await process.stop(number)
         require(status == (0 if number == signal.SIGTERM else -number), f"{number.name}: {process.describe_exit()}")
 
-    async def begin(self, *words: object, command: Path | None = None, output: Output = "pipe") -> Process:
+    async def begin(
+        self, *words: object, command: Path | None = None, output: Output = "pipe", source: BinaryIO | None = None
+    ) -> Process:
         """Starts a command as the admin."""
         variables = {"INKFAST_CONFIG": self.config("admin")} if words[0] != "certs" else {}
-        return await self.supervisor.start(f"command-{words[0]}", [command or self.inkfast, *words], variables, output)
+        name = f"command-{words[0]}"
+        return await self.supervisor.start(name, [command or self.inkfast, *words], variables, output, source)
 
     async def run(self, *words: object) -> str:
         """Runs a command as the admin, requires its success, and returns its output."""

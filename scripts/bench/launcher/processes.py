@@ -7,11 +7,11 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import BinaryIO, Literal, TypeVar
 
 T = TypeVar("T")
 # Where the standard output of a process goes.
-Output = Literal["pipe", "log", "discard"]
+Output = Literal["pipe", "log", "discard"] | BinaryIO
 
 # The default limit of a wait, in seconds. It detects hangs, and is far above what a busy machine needs.
 DEADLINE = 300
@@ -76,11 +76,9 @@ class Process:
     def __init__(
         self, name: str, command: list[str], child: asyncio.subprocess.Process, log: Path, log_offset: int
     ) -> None:
-        assert child.stdin
         self.name = name
         self.command = command
         self.child = child
-        self.stdin = child.stdin
         self.log = log
         self.log_offset = log_offset
         self.was_stopped = False
@@ -91,6 +89,11 @@ class Process:
     @property
     def is_running(self) -> bool:
         return self.child.returncode is None
+
+    @property
+    def stdin(self) -> asyncio.StreamWriter:
+        assert self.child.stdin, f"the input of {self.name} is not a pipe"
+        return self.child.stdin
 
     @property
     def stdout(self) -> asyncio.StreamReader:
@@ -123,6 +126,9 @@ class Process:
 
     async def _send_all(self, data: bytes) -> None:
         """Writes in chunks, because asyncio would first copy all data, which a benchmark would then measure."""
+        if self.child.stdin is None:
+            assert not data, f"the input of {self.name} is not a pipe"
+            return
         # If the process exits early, its status and its log have the reason.
         with contextlib.suppress(ConnectionError):
             for start in range(0, len(data), INPUT_CHUNK_BYTES):
@@ -205,8 +211,14 @@ class Supervisor:
         return self.logs / f"{name}.log"
 
     async def start(
-        self, name: str, command: Sequence[object], variables: Mapping[str, object], output: Output = "pipe"
+        self,
+        name: str,
+        command: Sequence[object],
+        variables: Mapping[str, object],
+        output: Output = "pipe",
+        source: BinaryIO | None = None,
     ) -> Process:
+        """The standard input of the process is the file `source`, or else a pipe."""
         log, words = self.log_of(name), [str(word) for word in command]
         with log.open("a") as errors:
             print(f"== {time.strftime('%H:%M:%S', time.gmtime())}", *words, file=errors, flush=True)
@@ -214,8 +226,8 @@ class Supervisor:
             targets = {"pipe": asyncio.subprocess.PIPE, "log": errors.fileno(), "discard": asyncio.subprocess.DEVNULL}
             child = await asyncio.create_subprocess_exec(
                 *words,
-                stdin=asyncio.subprocess.PIPE,
-                stdout=targets[output],
+                stdin=asyncio.subprocess.PIPE if source is None else source,
+                stdout=targets[output] if isinstance(output, str) else output,
                 stderr=errors,
                 env=self.variables | {key: str(value) for key, value in variables.items()},
                 limit=64 << 20,
