@@ -1,4 +1,4 @@
-/* Models a cloud volume with 1 ms of latency, 125 MB/s and 3,000 IOPS. `scripts/bench/figures` and the soak test
+/* Models a cloud volume with 1 ms of latency, 125 MB/s and 3,000 IOPS. `scripts/bench/figures.py` and the soak test
  * preload it. Each process has one volume.
  *
  * Accesses are served in their order of arrival, and each returns one latency after it was served, or when the real
