@@ -1,6 +1,7 @@
-# Starts clusters of processes on this machine, for the scripts that measure them.
+# shellcheck shell=bash
+# This file starts clusters of processes on this machine, for `upgrade`, `release` and `release-data`.
 #
-# Sets `home`, a new directory in target that is removed at the end, and `pids`, the processes that are
+# It sets `home`, a new directory in target that is removed at the end, and `pids`, the processes that are
 # killed then. INKFAST is the path of the command; without it, the command is built.
 if [ -z "${INKFAST:-}" ]; then
     cargo build --release --locked -p inkfast-cli
@@ -16,8 +17,6 @@ stop() {
     # Otherwise the bookies would wait for the metastore, to end their leases.
     kill -9 "${pids[@]}" || true
     wait "${pids[@]}" || true
-    pids=()
-    rm -rf "$home"/m "$home"/b?
 } 2>/dev/null
 trap 'stop; rm -rf "$home"' EXIT
 
@@ -39,12 +38,9 @@ serve() {
     exit 1
 }
 
-# Starts a metastore and this many bookies with the further options, and sets `metastore` to its address.
+# This function starts a metastore, writes the client's configuration, and sets `metastore` to its address.
 start() {
     serve m metastore
     metastore=$address
     printf 'metastore = ["%s"]\ncerts = "%s"\n' "$metastore" "$home/certs" >"$INKFAST_CONFIG"
-    for ((n = 1; n <= ${1:-3}; n++)); do
-        serve "b$n" bookie --metastore "$metastore" "${@:2}"
-    done
 }
