@@ -76,10 +76,8 @@ impl State {
         // The requests of a stream are in the order of their entries, so the order of the messages says nothing more.
         sorted(in_transit.iter().map(|message| self.fingerprint_of(message))).hash(&mut hasher);
 
-        // A response of the metastore counts only while its request is open, and only an open write-back can fail.
-        let may_fail = |id| self.left.failed_write_backs > 0 && self.is_write_back(id);
-        let awaited =
-            open_requests.iter().filter(|id| requests[**id].bookie.is_none() || may_fail(**id));
+        // A response of the metastore counts only while its request is open.
+        let awaited = open_requests.iter().filter(|id| requests[**id].bookie.is_none());
         sorted(awaited.map(|id| self.request_hashes[*id])).hash(&mut hasher);
 
         for (bookie, executed) in &self.at_gates {

@@ -8,8 +8,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use inkfast_protocol::recovery::RecoveryAction;
 use inkfast_protocol::{BookieId, EntryId, LedgerState};
 
+use messages::MachineAction;
 use search::{Goal, search};
 use situation::{Disks, Situation, WriterResponses};
 use world::World;
@@ -63,6 +65,25 @@ const CHANGE_LOSES: Goal = ("the writer is fenced before its ensemble change", |
 const RECOVERY_REPLACES: Goal = ("a recovery closes the ledger with a spare", |world| {
     recovered_end(world).is_some()
         && has_spare(&world.metastore.metadata.last_fragment().ensemble, world)
+});
+const KNOWS_CONFIRMED: Goal =
+    ("a recovery ends while a bookie knows the last add confirmed", |world| {
+        recovered_end(world).is_some()
+            && world.bookies.iter().any(|bookie| bookie.last_add_confirmed().is_some())
+    });
+const CLOSE_WINS: Goal = ("the writer closes the ledger after a recovery has begun", |world| {
+    let is_closed = matches!(world.metastore.metadata.state, LedgerState::Closed { .. });
+    is_closed && world.recoveries.len() > world.finished.len() && world.reading.is_empty()
+});
+const CLOSE_LOSES: Goal = ("the writer's close ends while the ledger is in recovery", |world| {
+    world.ended && world.metastore.metadata.state == LedgerState::InRecovery
+});
+const BACKS_OFF: Goal = ("a recovery waits for a retry", |world| !world.backing_off.is_empty());
+const REREADS: Goal = ("a recovery rereads the metadata", |world| {
+    let is_reread = |action: &MachineAction| {
+        matches!(action, MachineAction::Recovery(_, RecoveryAction::ReadMetadata))
+    };
+    world.requests.iter().any(|request| is_reread(&request.action))
 });
 const BOTH_FINISH: Goal = ("both recoveries report the end", |world| world.finished.len() == 2);
 const LOSES_CONFIRMED_REPLICA: Goal =
@@ -144,6 +165,34 @@ fn a_recovery_fences_slow_disks_at_2_2_2() {
 fn a_recovery_ends_inside_a_run_at_3_2_2() {
     let situation = Situation { run_entries: 2, ..one_recovery((3, 2, 2)) };
     search(situation, &[KEEPS_PART]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_recovery_starts_from_the_last_add_confirmed_at_3_2_2() {
+    let situation = Situation { idle_reports: 1, ..one_recovery((3, 2, 2)) };
+    search(situation, &[KNOWS_CONFIRMED]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_close_races_with_a_recovery_at_3_2_2() {
+    let situation = Situation { closes: 1, ..one_recovery((3, 2, 2)) };
+    search(situation, &[CLOSE_WINS, CLOSE_LOSES]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_fence_or_a_read_times_out_at_3_2_2() {
+    let situation = Situation { failed_reads: 1, ..one_recovery((3, 2, 2)) };
+    search(situation, &[BACKS_OFF, KEEPS_CONFIRMED]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_metastore_times_out_in_a_recovery_at_3_2_2() {
+    let situation = Situation { metastore_timeouts: 1, ..one_recovery((3, 2, 2)) };
+    search(situation, &[REREADS, KEEPS_CONFIRMED]);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! The bounds of a search, and the steps that are possible in each of its states.
 //!
-//! A lost message needs no step, because it is one that has not arrived yet. Two rules keep a state from recording which
-//! messages have arrived, which would multiply the states. Both only add behaviours, because they duplicate messages:
+//! A lost message is one that has not arrived yet, and its timeout is a step that the [`Situation`] bounds. Two rules keep
+//! a state from recording which messages have arrived, which would multiply the states. Both only add behaviours, because
+//! they duplicate messages:
 //! * A bookie's response stays in transit when it arrives, so it can arrive again.
 //! * A bookie with a durable fence executes each fence and read at once, and again after each step. These requests
 //!   change nothing there, and each different response is then in transit.
@@ -29,6 +30,12 @@ pub(crate) struct Situation {
     pub(crate) failed_bookies: usize,
     /// A recovery's write-back times out, and the recovery may replace the bookie with a spare.
     pub(crate) failed_write_backs: usize,
+    /// A recovery's fence or read times out, and the recovery may repeat it.
+    pub(crate) failed_reads: usize,
+    /// The idle writer sends its last add confirmed to the bookies.
+    pub(crate) idle_reports: usize,
+    /// The writer closes the ledger.
+    pub(crate) closes: usize,
     /// A compare-and-set times out, and may still take effect.
     pub(crate) metastore_timeouts: usize,
     /// A bookie restarts with an empty disk, and refills it when the protocol allows that.
@@ -83,7 +90,10 @@ pub(crate) enum Step {
         place: usize,
     },
     ChooseForWriter,
+    Idle,
+    Close,
     FailWriteBack(RequestId),
+    FailRead(RequestId),
     ChooseForRecovery(usize),
     Retry(usize),
     TimeOutCas(RequestId),
@@ -104,6 +114,9 @@ impl Situation {
             writer_responses: WriterResponses::Any,
             failed_bookies: 0,
             failed_write_backs: 0,
+            failed_reads: 0,
+            idle_reports: 0,
+            closes: 0,
             metastore_timeouts: 0,
             replaced_disks: 0,
         }
@@ -159,6 +172,13 @@ impl State {
             steps.push(Step::ChooseForWriter);
         }
 
+        if left.idle_reports > 0 && world.writer.has_unsent_confirmed() {
+            steps.push(Step::Idle);
+        }
+        if left.closes > 0 {
+            steps.push(Step::Close);
+        }
+
         if left.recoveries > 0 {
             steps.push(Step::Recover);
         }
@@ -169,8 +189,14 @@ impl State {
             if left.metastore_timeouts > 0 && world.requests[request].action.is_cas() {
                 steps.push(Step::TimeOutCas(request));
             }
+        }
+        // Even a request whose response has arrived may fail, so a state need not record which have.
+        for request in BTreeSet::from_iter(world.in_transit.iter().filter_map(request_of)) {
             if left.failed_write_backs > 0 && self.is_write_back(request) {
                 steps.push(Step::FailWriteBack(request));
+            }
+            if left.failed_reads > 0 && self.is_fence_or_read(request) {
+                steps.push(Step::FailRead(request));
             }
         }
         steps
@@ -218,6 +244,18 @@ impl State {
             Step::FailWriteBack(request) => {
                 self.left.failed_write_backs -= 1;
                 self.world.fail_request(request, timeout());
+            }
+            Step::FailRead(request) => {
+                self.left.failed_reads -= 1;
+                self.world.fail_request(request, timeout());
+            }
+            Step::Idle => {
+                self.left.idle_reports -= 1;
+                self.world.idle();
+            }
+            Step::Close => {
+                self.left.closes -= 1;
+                self.world.close();
             }
             Step::ChooseForRecovery(index) => {
                 let &(_, round) = self.world.choosing.iter().find(|it| it.0 == index).unwrap();
@@ -313,12 +351,16 @@ impl State {
     }
 
     fn is_executed_at_once(&self, request: RequestId) -> bool {
-        let request = &self.world.requests[request];
-        let only_fences = matches!(
-            request.action,
+        let bookie = self.world.requests[request].bookie;
+        self.is_fence_or_read(request)
+            && bookie.is_some_and(|bookie| self.world.bookies[bookie].disk.fenced)
+    }
+
+    fn is_fence_or_read(&self, request: RequestId) -> bool {
+        matches!(
+            self.world.requests[request].action,
             MachineAction::Recovery(_, RecoveryAction::Fence { .. } | RecoveryAction::Read { .. })
-        );
-        only_fences && request.bookie.is_some_and(|bookie| self.world.bookies[bookie].disk.fenced)
+        )
     }
 
     fn is_for_finished_recovery(&self, message: &Message) -> bool {
@@ -343,7 +385,7 @@ impl State {
         stream.is_some() && self.world.in_transit.iter().any(follows)
     }
 
-    pub(crate) fn is_write_back(&self, request: RequestId) -> bool {
+    fn is_write_back(&self, request: RequestId) -> bool {
         let action = &self.world.requests[request].action;
         matches!(action, MachineAction::Recovery(_, RecoveryAction::WriteBack { .. }))
     }
