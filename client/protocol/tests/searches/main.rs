@@ -66,11 +66,15 @@ const RECOVERY_REPLACES: Goal = ("a recovery closes the ledger with a spare", |w
     recovered_end(world).is_some()
         && has_spare(&world.metastore.metadata.last_fragment().ensemble, world)
 });
-const KNOWS_CONFIRMED: Goal =
-    ("a recovery ends while a bookie knows the last add confirmed", |world| {
-        recovered_end(world).is_some()
-            && world.bookies.iter().any(|bookie| bookie.last_add_confirmed().is_some())
-    });
+const STARTS_FROM_CONFIRMED: Goal = (
+    "a recovery keeps both entries, and writes back only the second",
+    |world| {
+        let written_back = |id| {
+            recovery_requests(world).any(|it| matches!(it, RecoveryAction::WriteBack { entry, .. } if entry.id().get() == id))
+        };
+        recovered_end(world).is_some() && !written_back(0) && written_back(1)
+    },
+);
 const CLOSE_WINS: Goal = ("the writer closes the ledger after a recovery has begun", |world| {
     let is_closed = matches!(world.metastore.metadata.state, LedgerState::Closed { .. });
     is_closed && world.recoveries.len() > world.finished.len() && world.reading.is_empty()
@@ -78,12 +82,26 @@ const CLOSE_WINS: Goal = ("the writer closes the ledger after a recovery has beg
 const CLOSE_LOSES: Goal = ("the writer's close ends while the ledger is in recovery", |world| {
     world.ended && world.metastore.metadata.state == LedgerState::InRecovery
 });
-const BACKS_OFF: Goal = ("a recovery waits for a retry", |world| !world.backing_off.is_empty());
-const REREADS: Goal = ("a recovery rereads the metadata", |world| {
-    let is_reread = |action: &MachineAction| {
-        matches!(action, MachineAction::Recovery(_, RecoveryAction::ReadMetadata))
-    };
-    world.requests.iter().any(|request| is_reread(&request.action))
+const REPEATS_FENCE: Goal = ("a recovery repeats a fence, and ends", |world| {
+    ends_after_repeating(world, |action| matches!(action, RecoveryAction::Fence { .. }))
+});
+const REPEATS_READ: Goal = ("a recovery repeats a read, and ends", |world| {
+    ends_after_repeating(world, |action| matches!(action, RecoveryAction::Read { .. }))
+});
+const REPEATS_TAKEOVER: Goal = (
+    "a recovery repeats its first compare-and-set, and ends",
+    |world| {
+        ends_after_repeating(
+            world,
+            |action| matches!(action, RecoveryAction::Cas { metadata, .. } if metadata.state == LedgerState::InRecovery),
+        )
+    },
+);
+const REPEATS_CLOSE: Goal = ("a recovery repeats its closing compare-and-set, and ends", |world| {
+    ends_after_repeating(
+        world,
+        |action| matches!(action, RecoveryAction::Cas { metadata, .. } if metadata.state != LedgerState::InRecovery),
+    )
 });
 const BOTH_FINISH: Goal = ("both recoveries report the end", |world| world.finished.len() == 2);
 const LOSES_CONFIRMED_REPLICA: Goal =
@@ -99,6 +117,21 @@ fn recovered_end(world: &World) -> Option<Option<EntryId>> {
         LedgerState::Closed { last, .. } if !world.finished.is_empty() => Some(last),
         _ => None,
     }
+}
+
+fn recovery_requests(world: &World) -> impl Iterator<Item = &RecoveryAction> {
+    world.requests.iter().filter_map(|request| match &request.action {
+        MachineAction::Recovery(_, action) => Some(action),
+        _ => None,
+    })
+}
+
+/// Returns whether a recovery has ended, and has sent the same request of some kind twice.
+fn ends_after_repeating(world: &World, is_of_kind: fn(&RecoveryAction) -> bool) -> bool {
+    let is_repeated =
+        |action| recovery_requests(world).filter(|other| *other == action).count() > 1;
+    recovered_end(world).is_some()
+        && recovery_requests(world).filter(|it| is_of_kind(it)).any(is_repeated)
 }
 
 fn is_all_confirmed(world: &World) -> bool {
@@ -170,8 +203,8 @@ fn a_recovery_ends_inside_a_run_at_3_2_2() {
 #[test]
 #[ignore = "slow"]
 fn a_recovery_starts_from_the_last_add_confirmed_at_3_2_2() {
-    let situation = Situation { idle_reports: 1, ..one_recovery((3, 2, 2)) };
-    search(situation, &[KNOWS_CONFIRMED]);
+    let situation = Situation { run_entries: 2, idle_reports: 1, ..one_recovery((3, 2, 2)) };
+    search(situation, &[STARTS_FROM_CONFIRMED]);
 }
 
 #[test]
@@ -185,14 +218,14 @@ fn a_close_races_with_a_recovery_at_3_2_2() {
 #[ignore = "slow"]
 fn a_fence_or_a_read_times_out_at_3_2_2() {
     let situation = Situation { failed_reads: 1, ..one_recovery((3, 2, 2)) };
-    search(situation, &[BACKS_OFF, KEEPS_CONFIRMED]);
+    search(situation, &[REPEATS_FENCE, REPEATS_READ]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_metastore_times_out_in_a_recovery_at_3_2_2() {
     let situation = Situation { metastore_timeouts: 1, ..one_recovery((3, 2, 2)) };
-    search(situation, &[REREADS, KEEPS_CONFIRMED]);
+    search(situation, &[REPEATS_TAKEOVER, REPEATS_CLOSE]);
 }
 
 #[test]
