@@ -10,7 +10,7 @@
 //! | a | 0 | 1 | yes | no: a write-back to ab needs both | no |
 //! | a and b | 2 | 0, although c is up | no: ab could still confirm an entry | no | yes |
 //!
-//! [`judge`] is the only definition. `status`, `can-stop`, `check-impact`, withdrawals and the order of repairs differ
+//! `judge` is the only definition. `status`, `can-stop`, `check-impact`, withdrawals and the order of repairs differ
 //! in the roster that they pass, which may be an imagined one, and in their thresholds.
 //!
 //! A *place* is an index in an ensemble. A *spare* is a writable bookie of the ledger's group outside the ensemble.

@@ -2,7 +2,8 @@
 //!
 //! Once any bookie has reported an entry as confirmed, a source that does not deliver it is late, whether it is dead, has
 //! a slow disk or lags behind the writer. If it sends nothing, it is left after the hedging delay of range reads. If the
-//! link may be the cause, it gets the [lateness](crate::ledger::read::stripe::Stripe::lateness) of its stripe: a second or more.
+//! link may be the cause, it gets the [lateness](crate::ledger::read::stripe::Stripe::lateness) of its stripe: a second
+//! or more.
 
 use inkfast_protocol::EntryId;
 use inkfast_wire::StallTimer;

@@ -1,10 +1,10 @@
 //! Lets a writer continue in a *successor*: a new ledger that the writer's owner supplies.
 //!
 //! The writer asks for a successor when its ledger is full, or cannot be written. The owner then
-//! [detaches](WriterDriver::detach) it, closes the old ledger, and calls [`continue_in`](crate::ledger::write::continue_in).
-//! Appends get their positions meanwhile, and the unconfirmed entries are sent to the successor. If there is none, the
-//! owner [abandons](WriterDriver::abandon) the writer. After any failure, it [settles](WriterDriver::settle) the outcome
-//! of the unconfirmed entries.
+//! [detaches](WriterDriver::detach) it, closes the old ledger, and calls
+//! [`continue_in`](crate::ledger::write::continue_in). Appends get their positions meanwhile, and the unconfirmed
+//! entries are sent to the successor. If there is none, the owner [abandons](WriterDriver::abandon) the writer. After
+//! any failure, it [settles](WriterDriver::settle) the outcome of the unconfirmed entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Gives entries their timestamps, and holds them back while this machine's clock is in doubt.
 //!
 //! Suppose that the clock jumps ahead by a day, and the entries 7 and 8 are appended. If the clock is wrong, its time
-//! would be that of all later entries for a day. If it is right, the earlier time would let a trim delete the entries too soon. So they
-//! are *undated*: they get their positions and their part of the budget at once, but are staged only after a new reading
-//! of the bookies' clocks. To a caller, this is like any other delay of a confirmation.
+//! would be that of all later entries for a day. If it is right, the earlier time would let a trim delete the entries
+//! too soon. So they are *undated*: they get their positions and their part of the budget at once, but are staged only
+//! after a new reading of the bookies' clocks. To a caller, this is like any other delay of a confirmation.
 
 use std::mem;
 
