@@ -455,8 +455,10 @@ fn source_files_are_plain_and_finished() {
 fn only_the_client_reexports_items_of_another_crate() {
     for (path, text) in sources() {
         for line in text.lines().filter(|line| line.trim_start().starts_with("pub use inkfast")) {
-            // Its users need no other crate of ours.
-            assert!(path == "client/src/lib.rs", "{path}: {line}");
+            // Its users need no other crate of ours. These files have its public modules.
+            let may_reexport =
+                ["client/src/lib.rs", "client/src/ledger.rs"].contains(&path.as_str());
+            assert!(may_reexport, "{path}: {line}");
         }
     }
 }
