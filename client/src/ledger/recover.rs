@@ -5,13 +5,13 @@
 //! 1. A compare-and-set marks the ledger as in recovery. From then on, the writer cannot change its ensemble.
 //! 2. The protocol's `recovery/fencing.rs` fences the last ensemble, until no write set has an ack quorum left. A bookie
 //!    responds once the protocol's `gate.rs` has made the fence durable, with its last add confirmed.
-//! 3. `recovery/forward_read.rs` reads on from the highest of these, until so many bookies lack an entry that it cannot
-//!    have been confirmed.
+//! 3. `recovery/forward_read.rs` reads forward from the highest last add confirmed. It stops at the first entry that
+//!    is absent on so many bookies that it cannot have reached an ack quorum.
 //! 4. `recovery/write_back.rs` writes each entry that was found to an ack quorum, and replaces bookies that fail.
 //! 5. A second compare-and-set closes the ledger, and publishes the replacements. If another recovery has won that
 //!    race, this one returns the stored end.
 //!
-//! [`forced_end`] closes a ledger whose recovery needs bookies that are lost for good.
+//! [`forced_end`] closes a ledger whose recovery needs bookies that are permanently lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
