@@ -51,7 +51,9 @@ pub(crate) fn find(
 
     // The members that are down together with a rack are named in the finding about the outage.
     let mut findings = members.findings_except(&outage.members);
-    findings.extend(outage.findings(unavailable.has_sources.then(|| roster.repair.delay())));
+    // Waiting for re-replication is advised only if every ledger has replicas to copy from.
+    let repair_delay = if unavailable.has_sources { Some(roster.repair.delay()) } else { None };
+    findings.extend(outage.findings(repair_delay));
 
     for bookie in bookies.iter() {
         findings.extend(of_faults(bookie));
