@@ -13,7 +13,7 @@ import argparse
 import json
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -49,7 +49,7 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-async def start_peer(peer: str, supervisor: Supervisor, home: Path) -> list[System]:
+async def start_peer(peer: str, supervisor: Supervisor, home: Path) -> Sequence[System]:
     """Starts a cluster, and returns the configurations that it can measure."""
     if peer in BOOKKEEPERS:
         return [await bookkeeper_cluster.start(supervisor, home, BOOKKEEPERS[peer])]
@@ -67,10 +67,10 @@ async def measure(
 ) -> None:
     """Measures a peer and Inkfast in turn. Each is idle while the other one is measured."""
     note(f"starting {peer}, and warming it up")
-    systems = await start_peer(peer, supervisor, home)
+    configurations = await start_peer(peer, supervisor, home)
     cluster = InkfastCluster(supervisor, home, inkfast)
     await cluster.deploy(bookie_count=3)
-    systems.append(cluster)
+    systems = [*configurations, cluster]
     for number in range(rounds):
         for system in systems[:: -1 if number % 2 else 1]:
             for load in APPENDS:

@@ -93,7 +93,7 @@ def build() -> str:
     return build_client("kafka")
 
 
-async def start(supervisor: Supervisor, home: Path, has_tls: bool) -> list[System]:
+async def start(supervisor: Supervisor, home: Path, has_tls: bool) -> list[Kafka]:
     java = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:+AlwaysPreTouch"]
     java += ["-cp", build()]
     protocol, ports = "SSL" if has_tls else "PLAINTEXT", free_ports(4)
@@ -129,7 +129,7 @@ async def start(supervisor: Supervisor, home: Path, has_tls: bool) -> list[Syste
         systems = [default, Kafka("Kafka with fsync", client, has_fsync=True, can_read=False)]
     for system in systems:
         await system.tune()
-    return [*systems]
+    return systems
 
 
 async def create_certificate(supervisor: Supervisor, home: Path) -> dict[str, str | Path]:
