@@ -19,6 +19,8 @@ mod crashed_writer;
 mod driver;
 mod failover;
 mod rust_driver;
+#[path = "../releases/008836b/tests/bindings/rust_driver.rs"]
+mod rust_driver_008836b;
 #[path = "../releases/0c6f473/tests/bindings/rust_driver.rs"]
 mod rust_driver_0c6f473;
 #[path = "../releases/11ad8b4/tests/bindings/rust_driver.rs"]
@@ -31,9 +33,10 @@ mod rust_driver_d246cc6;
 mod rust_driver_dfa58ec;
 
 /// The drivers and scripts that the quick tier runs: the current ones, those of 0.1.3, and those of the latest release.
-const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("11ad8b4")];
+const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("008836b")];
 /// The other releases that have drivers.
-const OTHER_RELEASES: &[Option<&str>] = &[Some("0c6f473"), Some("d246cc6"), Some("b01fb86")];
+const OTHER_RELEASES: &[Option<&str>] =
+    &[Some("0c6f473"), Some("d246cc6"), Some("b01fb86"), Some("11ad8b4")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {

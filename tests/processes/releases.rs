@@ -30,8 +30,10 @@ mod library;
 mod sessions;
 
 /// The commits of the releases, oldest first.
-const RELEASES: [&str; 8] =
-    ["3f0f3a8", "f4f10b6", "b821692", "dfa58ec", "0c6f473", "d246cc6", "b01fb86", "11ad8b4"];
+const RELEASES: [&str; 9] = [
+    "3f0f3a8", "f4f10b6", "b821692", "dfa58ec", "0c6f473", "d246cc6", "b01fb86", "11ad8b4",
+    "008836b",
+];
 
 /// A ledger with custom metadata and a cursor, which no command writes.
 const NAMESPACE: &str = "library";

@@ -67,6 +67,9 @@ pub(super) fn assert_data_opens(home: &Path) {
     release.assert_ledgers();
     release.assert_logs();
     release.assert_access();
+    if home.join("archive/logs/replaced").exists() {
+        release.assert_killed_replacement();
+    }
     release.assert_retention_is_enforced();
     if home.join("archive/logs/returned").exists() {
         release.assert_restores();
@@ -143,9 +146,10 @@ impl<'a> Release<'a> {
     /// Checks what the metastore knows without bookies. The fields `changed` of ledgers may differ.
     fn assert_metadata(&self, changed: &[&str]) {
         let mut expected = self.expected("ledgers.json").remove(0);
-        // Only the bookies know whether a writer is connected.
+        // Only the bookies know whether the writer of an open ledger is connected.
         let ledgers = expected.as_array_mut().unwrap().iter_mut();
-        for writer in ledgers.filter_map(|ledger| ledger.get_mut("writer")) {
+        let open = ledgers.filter(|ledger| ledger["state"] == "open");
+        for writer in open.filter_map(|ledger| ledger.get_mut("writer")) {
             *writer = json!("unknown");
         }
         assert_has(&self.json(&["ledger", "list"]), &expected, changed);
@@ -256,6 +260,15 @@ impl<'a> Release<'a> {
         self.text(&["log", "delete", "noted", "--yes"]);
         self.text(&["archive", "restore", "./archive", "--all", "noted", "--settings", "backup"]);
         self.assert_log(&["noted", "--to", "29"], 11..=30);
+    }
+
+    /// Checks that the replacement still knows the log's seal, and has paused retention. Resumes retention.
+    fn assert_killed_replacement(&self) {
+        let replace = ["archive", "restore", "./archive", "replaced", "--replace", "--yes"];
+        assert_eq!(self.json(&replace)["retention_paused"], true);
+        self.assert_log(&["replaced"], 1..=30);
+        assert!(append(&self.cli, "replaced", 31).expect_failure(1).contains("sealed"));
+        self.text(&["metastore", "resume-retention"]);
     }
 
     /// Checks that the archive is readable and can be continued, and that the policy waits for it.
