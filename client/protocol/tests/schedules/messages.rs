@@ -36,7 +36,9 @@ pub(crate) type Stream = (Option<(usize, Round)>, usize, Tenure);
 pub(crate) struct Session {
     pub(crate) bookie: usize,
     resumes_at: EntryId,
-    /// The process of the bookie that got its first add. It ends with that process.
+    /// How many sessions the writer had opened to that bookie before.
+    predecessors: usize,
+    /// The process of the bookie that it has reached. It ends with that process.
     process: Option<usize>,
 }
 
@@ -127,12 +129,15 @@ impl World {
             return self.execute_in_metastore(request);
         };
         let run = self.pack(request, at, may_pack);
+        if let MachineAction::Add(place, tenure, _) = self.requests[request].action {
+            self.connect_session(place, tenure);
+        }
         let (action, bookie) = (&self.requests[request].action, &mut self.bookies[at]);
         let by = self.metastore.metadata.writer;
         let responses = match action {
             MachineAction::Add(place, tenure, entry) => {
-                let session = self.streams.get_mut(&(*place, *tenure)).unwrap();
-                if *session.process.get_or_insert(bookie.process) != bookie.process {
+                let session = &self.streams[&(*place, *tenure)];
+                if session.process != Some(bookie.process) {
                     let reset = Response::Refused(Refusal::Unknown("reset".to_owned()));
                     return self.send(at, vec![(number, reset)]);
                 }
@@ -162,6 +167,20 @@ impl World {
             _ => bookie.fence(number),
         };
         self.send(at, responses);
+    }
+
+    /// Lets a session reach the current process of its bookie, unless it has reached one already.
+    ///
+    /// The writer's sessions to a bookie are opened in order on one connection, so the earlier ones reach that process
+    /// too. Their adds may still arrive late, but never at a later process.
+    fn connect_session(&mut self, place: usize, tenure: Tenure) {
+        let Session { bookie, predecessors, .. } = self.streams[&(place, tenure)];
+        let process = self.bookies[bookie].process;
+        for session in self.streams.values_mut() {
+            if session.bookie == bookie && session.predecessors <= predecessors {
+                session.process.get_or_insert(process);
+            }
+        }
     }
 
     /// Returns the entry of an add, or its run.
@@ -347,7 +366,8 @@ impl World {
             let tenure = self.writer.tenure(place).expect("its bookie gets entries");
             let stands_there = number(&self.ensemble()[place]);
             let resumes_at = EntryId::after(self.writer.last_add_confirmed());
-            let session = Session { bookie: stands_there, resumes_at, process: None };
+            let predecessors = self.streams.values().filter(|it| it.bookie == stands_there).count();
+            let session = Session { bookie: stands_there, resumes_at, predecessors, process: None };
             let bookie = self.streams.entry((place, tenure)).or_insert(session).bookie;
             self.ask(action(place, tenure), Some(bookie), Some((None, place, tenure)));
         }
