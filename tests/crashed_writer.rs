@@ -1,9 +1,14 @@
 //! Writers that crash just after a confirmation, before they have told the bookies of it.
 
-use inkfast::{Client, Config, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Config};
 
 /// Appends `count` entries to a new ledger, and crashes. Readers do not see the last entry, although it is confirmed.
-pub(crate) fn of_ledger(config: Config, options: inkfast::CreateOptions, count: u64) -> LedgerId {
+pub(crate) fn of_ledger(
+    config: Config,
+    options: inkfast::ledger::CreateOptions,
+    count: u64,
+) -> LedgerId {
     crash_after(config, async move |client| {
         let writer = client.create_ledger(options).await.unwrap();
         for entry in 0..count {

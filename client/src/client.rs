@@ -18,17 +18,17 @@ use inkfast_wire::{Endpoint, Frame, PeerName, Role, Window};
 use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
+use crate::admin::Remains;
 use crate::bookies::{Bookies, Connections};
 use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::leases::LeasePool;
 use crate::ledger::recover;
 use crate::ledger::recover::forced_end;
+use crate::ledger::{LedgerReader, LedgerWriter};
 use crate::placement::Rule;
 use crate::runtime::ClientRuntime;
 use crate::turn::TAKEOVERS_MAX;
-use crate::{
-    ArchiveSource, Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains,
-};
+use crate::{ArchiveSource, Budgets, Config, Deadlines, Error, Log};
 
 pub use create_options::CreateOptions;
 pub(crate) use ensembles::PreparedLedger;

@@ -114,7 +114,7 @@ pub enum Error {
         last: Option<EntryId>,
     },
     /// The range extends past the last confirmed entry of a ledger that is not closed. Retry later, or follow
-    /// the ledger with [`LedgerReader::tail`](crate::LedgerReader::tail).
+    /// the ledger with [`LedgerReader::tail`](crate::ledger::LedgerReader::tail).
     #[error("entry {entry} is not confirmed yet in ledger {ledger}, which so far {}", end(*.last))]
     NotConfirmed {
         /// The ledger.

@@ -1,7 +1,7 @@
 //! Crashes of writers: each language recovers the striped ledger of another, whose writer was killed in the middle of its
 //! appends, and learns that a read before the recovery may be incomplete.
 
-use inkfast::CreateOptions;
+use inkfast::ledger::CreateOptions;
 use rustix::process::Signal;
 
 use crate::driver::{Driver, Language};

@@ -4,7 +4,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use inkfast::{Client, Config, CreateOptions, Deadlines, EntryId, Error, ErrorKind, LedgerId};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId};
+use inkfast::{Client, Config, Deadlines, Error, ErrorKind};
 use inkfast_catalog::access::{ALL_CLIENTS, Grant, Right};
 use inkfast_catalog::{Catalog, Key};
 use inkfast_metastore::{Metastore, Transaction};

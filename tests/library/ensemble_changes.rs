@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use inkfast::{
-    BookieId, Client, CreateOptions, EntryId, Error, Fragment, LedgerState, LedgerWriter,
-    Replication,
-};
+use inkfast::ledger::{BookieId, CreateOptions, EntryId, Fragment, LedgerState, LedgerWriter};
+use inkfast::{Client, Error, Replication};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_testing::Cluster;
 use tokio::time::timeout;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::{StreamExt, TryStreamExt};
-use inkfast::{Client, CreateOptions, EntryId, Error, LedgerState, PAYLOAD_BYTES_MAX, Replication};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerState};
+use inkfast::{Client, Error, PAYLOAD_BYTES_MAX, Replication};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore, Scan};
 use inkfast_wire::{Endpoint, Identity, Net, Role};
@@ -262,7 +263,7 @@ async fn a_bookie_registers_again_after_its_lease_ended() {
     store.end_lease(lost).await.unwrap();
 
     let bookie = registered[0].key.strip_prefix("registrations/").unwrap();
-    let bookie = inkfast::BookieId(bookie.parse().unwrap());
+    let bookie = inkfast::ledger::BookieId(bookie.parse().unwrap());
     let catalog = Catalog::new(store);
     let again = async {
         while catalog.registration(bookie).await.unwrap().is_none() {

@@ -1,7 +1,8 @@
 //! Names of logs: which ones a new log can have, and that old logs keep theirs.
 
 use futures::TryStreamExt;
-use inkfast::{Error, LedgerId, LedgerMetadata, Record};
+use inkfast::ledger::{LedgerId, LedgerMetadata};
+use inkfast::{Error, Record};
 use inkfast_catalog::Key;
 use inkfast_metastore::{Metastore, Transaction};
 

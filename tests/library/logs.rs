@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::{
-    Client, Error, LedgerId, LedgerMetadata, Log, LogOptions, LogWriter, PAYLOAD_BYTES_MAX, Record,
-    Records,
-};
+use inkfast::ledger::{LedgerId, LedgerMetadata};
+use inkfast::{Client, Error, Log, LogOptions, LogWriter, PAYLOAD_BYTES_MAX, Record, Records};
 use inkfast_metastore::{Metastore, Transaction};
 use inkfast_testing::Cluster;
 use tokio::time::timeout;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use inkfast::{Client, EntryId, LedgerReader, LogWriter, Records};
+use inkfast::ledger::{EntryId, LedgerReader};
+use inkfast::{Client, LogWriter, Records};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_testing::Cluster;
 use inkfast_wire::{Endpoint, Identity, Net, Role};

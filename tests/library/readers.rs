@@ -1,6 +1,7 @@
 //! Streams that resume, readers that stay open, and consumers.
 
-use inkfast::{CreateOptions, CursorVersion, EntryId, Error, LogOptions, Start};
+use inkfast::ledger::{CreateOptions, EntryId};
+use inkfast::{CursorVersion, Error, LogOptions, Start};
 
 use crate::{append, impatient, positions, retry, start};
 

@@ -2,7 +2,8 @@
 
 use std::time::SystemTime;
 
-use inkfast::{LedgerId, Log, LogOptions, LogWriter, Replication, Retention};
+use inkfast::ledger::LedgerId;
+use inkfast::{Log, LogOptions, LogWriter, Replication, Retention};
 use inkfast_catalog::Key;
 use inkfast_metastore::{Metastore, Transaction};
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use inkfast::{BookieId, Config, CreateOptions, Error, Replication};
+use inkfast::ledger::{BookieId, CreateOptions};
+use inkfast::{Config, Error, Replication};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::{Metastore, RemoteMetastore, Scan, Transaction};

@@ -6,7 +6,8 @@ use std::task::{Context, Poll, Wake};
 use std::thread::{self, Thread};
 
 use futures::FutureExt;
-use inkfast::{BatchWriter, Client, Error, LedgerWriter, LogWriter, blocking};
+use inkfast::ledger::LedgerWriter;
+use inkfast::{BatchWriter, Client, Error, LogWriter, blocking};
 use inkfast_testing::Cluster;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;

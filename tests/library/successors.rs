@@ -1,9 +1,8 @@
 //! What a client finds after the crash of a writer: warnings before a recovery, and the last record.
 
 use futures::{FutureExt, TryStreamExt};
-use inkfast::{
-    Client, CreateOptions, EntryId, Error, LedgerMetadata, LedgerState, Log, Replication,
-};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerMetadata, LedgerState};
+use inkfast::{Client, Error, Log, Replication};
 use tokio::task::spawn_blocking;
 use tokio::time::{Duration, timeout};
 

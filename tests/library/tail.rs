@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use inkfast::{Client, CreateOptions, Entry, EntryId, Error, LedgerId, LedgerWriter, Replication};
+use inkfast::ledger::{CreateOptions, Entry, EntryId, LedgerId, LedgerWriter};
+use inkfast::{Client, Error, Replication};
 use inkfast_testing::Cluster;
 
 use crate::{TIMEOUT, start};

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast::{Client, CreateOptions, EntryId, Error, Items, Leader, Log, LogWriter, Replication};
+use inkfast::ledger::{CreateOptions, EntryId};
+use inkfast::{Client, Error, Items, Leader, Log, LogWriter, Replication};
 use inkfast_catalog::restored::fence_writers;
 use inkfast_metastore::{Metastore, Transaction};
 use inkfast_testing::Cluster;

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use inkfast::{Config, CreateOptions, Replication};
+use inkfast::ledger::CreateOptions;
+use inkfast::{Config, Replication};
 use serde_json::{Value, json};
 
 use crate::crashed_writer;

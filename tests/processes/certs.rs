@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use inkfast::CreateOptions;
+use inkfast::ledger::CreateOptions;
 use inkfast_wire::{CertificateAuthority, Role};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use inkfast::{Bytes, Client, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Bytes, Client};
 use inkfast_testing::Cluster;
 use serde_json::Value;
 use tempfile::TempDir;

@@ -4,7 +4,8 @@ use std::fs;
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, Replication};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId};
+use inkfast::{Client, Error, Replication};
 use serde_json::Value;
 
 use crate::harness::{

@@ -11,7 +11,8 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, LedgerWriter, Replication};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId, LedgerWriter};
+use inkfast::{Client, Error, Replication};
 
 use crate::harness::{Cluster, Library, Random, wait_until};
 

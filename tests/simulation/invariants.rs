@@ -2,7 +2,7 @@
 //! before. [`healthy_means_replicated`] and [`permitted_stop_is_safe`] compare what the operator is told with the
 //! machines.
 
-use inkfast::LedgerId;
+use inkfast::ledger::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 

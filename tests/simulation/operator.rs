@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures::future::{BoxFuture, FutureExt};
-use inkfast::{BookieId, Error};
+use inkfast::Error;
+use inkfast::ledger::BookieId;
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

@@ -5,8 +5,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast::Error;
 use inkfast::internal::ReadEnd;
-use inkfast::{Entry, EntryId, Error, LedgerId};
+use inkfast::ledger::{Entry, EntryId, LedgerId};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::invariants;

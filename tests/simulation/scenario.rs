@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use inkfast::internal::ReadEnd;
-use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, LedgerWriter, Replication};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId, LedgerWriter};
+use inkfast::{Client, Error, Replication};
 use inkfast_catalog::Catalog;
 use inkfast_disk::{Disk, Space};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};

@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast::{Client, EntryId, Error, LedgerId, LedgerState, Replication};
+use inkfast::ledger::{EntryId, LedgerId, LedgerState};
+use inkfast::{Client, Error, Replication};
 use inkfast_catalog::access::{Grant, Right};
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::JoinSet;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
 use inkfast::internal::unix_time_ms;
-use inkfast::{Client, Error, LedgerMetadata};
+use inkfast::ledger::LedgerMetadata;
+use inkfast::{Client, Error};
 use inkfast_catalog::access::Subject;
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::spawn_blocking;

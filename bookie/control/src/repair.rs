@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use inkfast::{Error, LedgerId};
+use inkfast::Error;
+use inkfast::ledger::LedgerId;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::moves::{Intent, Intents};
 use inkfast_catalog::roster::Roster;

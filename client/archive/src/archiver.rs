@@ -14,7 +14,8 @@ use std::time::Duration;
 use std::{fmt, mem};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast::{Client, Error, LedgerId, Role};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Error, Role};
 use inkfast_catalog::history::ROLLED_BACK;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::check_name;

@@ -15,7 +15,8 @@ use std::time::SystemTime;
 
 use futures::stream::TryStreamExt;
 use inkfast::internal::{Branch, LogIdentity, Origin};
-use inkfast::{Client, Error, LedgerMetadata, Log, LogOptions};
+use inkfast::ledger::LedgerMetadata;
+use inkfast::{Client, Error, Log, LogOptions};
 use inkfast_catalog::backup::SavedLog;
 use inkfast_catalog::settings::StoredOrigin;
 use inkfast_protocol::log::{LogMetadata, Positions, VersionedLog};

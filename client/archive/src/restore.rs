@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use futures::stream::TryStreamExt;
 use inkfast::internal::Branch;
-use inkfast::{Client, Error, LedgerId, Log, LogWriter, Record};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Error, Log, LogWriter, Record};
 use inkfast_catalog::backup::SavedLog;
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_protocol::VersionedLedger;

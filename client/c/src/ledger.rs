@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use inkfast::internal::check_custom_key;
 use inkfast::ledger::{
-    CreateOptions, EntryId, LedgerId, LedgerMetadata, LedgerReader, LedgerState,
+    CreateOptions, Entry, EntryId, LedgerId, LedgerMetadata, LedgerReader, LedgerState,
 };
-use inkfast::{Bytes, Entry, Error, Items};
+use inkfast::{Bytes, Error, Items};
 
 use crate::call::{Call, CallResult, Started};
 use crate::failure::Failure;

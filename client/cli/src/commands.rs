@@ -4,7 +4,8 @@ use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
 use clap::{Parser, Subcommand};
-use inkfast::{CreateOptions, Replication};
+use inkfast::Replication;
+use inkfast::ledger::CreateOptions;
 use inkfast_metastore::Error;
 use inkfast_metastore::validation::check_address;
 

@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_recovery_that_times_out_points_to_the_status() {
-        let why = inkfast::RecoveryError::NotFenced { needed: 1, missing: Vec::new() };
+        let why = inkfast::ledger::RecoveryError::NotFenced { needed: 1, missing: Vec::new() };
         let error = inkfast::Error::NotRecovered { ledger: "7".parse().unwrap(), why };
         let text = CommandError::Client(error).to_string();
         assert!(text.contains("try again; `inkfast status`"), "{text}");

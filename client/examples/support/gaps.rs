@@ -1,6 +1,7 @@
 //! Makes a gap in a log, for the tests of the examples.
 
-use inkfast::{Client, LedgerId, LedgerMetadata};
+use inkfast::Client;
+use inkfast::ledger::{LedgerId, LedgerMetadata};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore, Transaction};
 use inkfast_testing::Cluster;
 use inkfast_wire::Endpoint;

@@ -14,14 +14,14 @@ use crate::ledger::{CreateOptions, Entry, EntryId, LedgerId, LedgerMetadata};
 ///
 /// Dropping it without calling [`close`](Self::close) leaves the ledger open, as a crash does.
 pub struct LedgerWriter {
-    writer: crate::LedgerWriter,
+    writer: crate::ledger::LedgerWriter,
     runtime: Arc<Threads>,
 }
 
 /// Reads a ledger, and never fences its writer.
 #[derive(Clone)]
 pub struct LedgerReader {
-    reader: crate::LedgerReader,
+    reader: crate::ledger::LedgerReader,
     runtime: Arc<Threads>,
 }
 

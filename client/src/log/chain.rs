@@ -8,7 +8,8 @@ use inkfast_protocol::{EntryId, LedgerId, LedgerIdentity, VersionedLedger};
 use inkfast_wire::sync::Mutex;
 
 use super::Log;
-use crate::{Error, LedgerReader};
+use crate::Error;
+use crate::ledger::LedgerReader;
 
 /// How many ledgers are remembered. The oldest are forgotten first.
 const LEDGERS_MAX: usize = 1024;

@@ -5,7 +5,8 @@ use inkfast_protocol::log::{LogError, Segment};
 
 use super::records::{open_segment, warn_of_incomplete_read};
 use super::{Log, Record, repeat_if_trimmed};
-use crate::{Error, LedgerReader};
+use crate::Error;
+use crate::ledger::LedgerReader;
 
 impl Log {
     /// Returns the last record that the bookies have, or `None` if they have none, because the log is empty or was

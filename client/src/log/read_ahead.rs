@@ -11,8 +11,9 @@ use inkfast_protocol::log::Segment;
 use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, LedgerState, RunSlice};
 
 use super::chain::Chain;
+use crate::Items;
 use crate::bookies::read_budget::ReadAllowance;
-use crate::{Items, LedgerReader};
+use crate::ledger::LedgerReader;
 
 /// The most segments whose metadata is requested ahead.
 const SEGMENTS_MAX: usize = 64;

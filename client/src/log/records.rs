@@ -18,8 +18,9 @@ use super::read_ahead::ReadAhead;
 use super::record::Record;
 use super::segment_end::{Continuation, Reached, decide};
 use crate::items::{IncompleteFlag, RESUME_DELAY, bounds};
+use crate::ledger::LedgerReader;
 use crate::ledger::read::{EndSearch, ReadEnd};
-use crate::{Error, Items, LedgerReader};
+use crate::{Error, Items};
 
 /// A stream of a log's records.
 pub type Records = Items<Record>;

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use inkfast_protocol::LedgerId;
 
 use super::{Append, LogWriter};
+use crate::Error;
 use crate::bookies::InFlightPermit;
 use crate::error::ledger_target;
-use crate::{Error, LedgerWriter};
+use crate::ledger::LedgerWriter;
 
 /// A reservation for one record in a writer's budget. Dropping it releases the reservation.
 #[must_use = "a reservation is released when it is dropped"]

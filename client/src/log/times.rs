@@ -11,10 +11,11 @@ use inkfast_protocol::{EntryId, LedgerState, VersionedLedger};
 
 use super::Log;
 use super::records::open_segment;
+use crate::Error;
 use crate::bookies::warn_of_future_time;
 use crate::clock::{system_time, to_unix_ms};
+use crate::ledger::LedgerReader;
 use crate::warnings::{Cause, warn_once};
-use crate::{Error, LedgerReader};
 
 /// For how many read deadlines a takeover waits for the time of the last record.
 const READ_DEADLINES_MAX: u32 = 4;

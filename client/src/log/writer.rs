@@ -22,8 +22,9 @@ use super::operations::run;
 use super::records::{self, Records};
 use super::succession;
 use super::task::{LogTask, failed};
+use crate::Error;
+use crate::ledger::LedgerWriter;
 use crate::ledger::write::{Confirmations, PendingAppend, Sending, WriterStatus};
-use crate::{Error, LedgerWriter};
 
 /// Appends what a wrapper of the writer has accepted, and waits for the outcome.
 type Drain = Box<dyn Fn() -> BoxFuture<'static, Result<u64, Error>> + Send + Sync>;

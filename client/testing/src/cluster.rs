@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use futures::future::{BoxFuture, FutureExt, join_all, pending, select_all, try_join_all};
-use inkfast::{BookieId, Client};
+use inkfast::Client;
+use inkfast::ledger::BookieId;
 use inkfast_bookie::{Bookie, MinFree};
 use inkfast_catalog::CatalogGuard;
 use inkfast_disk::Disks;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use inkfast::{Client, Config, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Config};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_wire::{Endpoint, Identity, Net, Role};
 use tokio::runtime::{Builder, Runtime};

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use inkfast::{Client, CreateOptions, LedgerId};
+use inkfast::Client;
+use inkfast::ledger::{CreateOptions, LedgerId};
 use inkfast_metastore::{Error, Metastore, Transaction, Version};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use futures::TryStreamExt;
-use inkfast::{CreateOptions, EntryId, Error, LedgerId, LedgerWriter};
+use inkfast::Error;
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId, LedgerWriter};
 use inkfast_catalog::Catalog;
 
 use crate::harness::{

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use futures::stream::{self, StreamExt};
-use inkfast::{Client, Error, LedgerId, LedgerWriter};
+use inkfast::ledger::{LedgerId, LedgerWriter};
+use inkfast::{Client, Error};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

@@ -1,7 +1,8 @@
 //! Writers and readers of a deleted ledger get an error that reports the deletion.
 
 use futures::TryStreamExt;
-use inkfast::{Client, EntryId, Error, LedgerReader, LedgerWriter};
+use inkfast::ledger::{EntryId, LedgerReader, LedgerWriter};
+use inkfast::{Client, Error};
 use inkfast_metastore::Transaction;
 
 use super::{append, create, library};

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast::{Error, LedgerWriter};
+use inkfast::Error;
+use inkfast::ledger::LedgerWriter;
 
 use super::{LARGE_BYTES, append, check_large, create, library, proc_value, write_interleaved};
 use crate::harness::{Cluster, Signal, is_long_run};

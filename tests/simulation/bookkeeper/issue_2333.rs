@@ -1,7 +1,8 @@
 //! A reader that asked for the last add confirmed was content with the answer of one bookie. That had
 //! missed all entries, and the ledger seemed to be empty.
 
-use inkfast::{EntryId, Error, Replication};
+use inkfast::ledger::EntryId;
+use inkfast::{Error, Replication};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;

@@ -1,7 +1,8 @@
 //! A damaged part of the log was reported as an entry that does not exist. A recovery believed it,
 //! and closed the ledger before entries that other bookies still had.
 
-use inkfast::{EntryId, Replication};
+use inkfast::Replication;
+use inkfast::ledger::EntryId;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;

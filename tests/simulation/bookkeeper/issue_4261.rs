@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use inkfast::{LedgerId, Replication};
+use inkfast::Replication;
+use inkfast::ledger::LedgerId;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use inkfast::LedgerMetadata;
+use inkfast::ledger::LedgerMetadata;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Kind, restored};
 use inkfast_control::metastore_recovery::Plan;

@@ -1,6 +1,6 @@
 //! The status advises `--accept-loss` only if an entry is really lost, or a bookie that would know of it.
 
-use inkfast::{BookieId, EntryId, LedgerId, LedgerMetadata};
+use inkfast::ledger::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_control::health::Health;
 
 use super::healthy_means_replicated::{Disks, write_sets};

@@ -1,6 +1,7 @@
 //! A ledger that the status does not name can be read, written and recovered.
 
-use inkfast::{Error, LedgerId};
+use inkfast::Error;
+use inkfast::ledger::LedgerId;
 use inkfast_control::health::Health;
 
 /// What a client has tried to do with a ledger.

@@ -1,6 +1,6 @@
 //! Confirmations have no gap and come in order.
 
-use inkfast::{EntryId, LedgerId};
+use inkfast::ledger::{EntryId, LedgerId};
 
 use crate::oracle::{Event, LedgerHistory};
 

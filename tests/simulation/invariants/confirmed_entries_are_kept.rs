@@ -1,7 +1,7 @@
 //! Entries that were confirmed, or that a reader got, are in the closed ledger. A fenced writer is told
 //! of no entry beyond the end.
 
-use inkfast::LedgerId;
+use inkfast::ledger::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 

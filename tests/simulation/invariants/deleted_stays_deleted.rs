@@ -1,6 +1,6 @@
 //! Once a client was told that a ledger is deleted, it is gone for good.
 
-use inkfast::LedgerId;
+use inkfast::ledger::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 

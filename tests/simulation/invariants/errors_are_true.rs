@@ -1,6 +1,7 @@
 //! Errors tell the truth: nothing is called fenced, deleted or missing that is not.
 
-use inkfast::{Error, LedgerId};
+use inkfast::Error;
+use inkfast::ledger::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use inkfast::{BookieId, EntryId, LedgerId, LedgerMetadata};
+use inkfast::ledger::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_bookie::doctor;
 
 use crate::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! A closed ledger never changes its end, and all clients agree on it.
 
-use inkfast::LedgerId;
+use inkfast::ledger::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 

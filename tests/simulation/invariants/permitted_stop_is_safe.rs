@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use inkfast::{BookieId, EntryId, LedgerMetadata};
+use inkfast::ledger::{BookieId, EntryId, LedgerMetadata};
 use inkfast_control::health::Health;
 
 use super::healthy_means_replicated::{Disks, write_sets};

@@ -1,7 +1,8 @@
 //! If `drain` or `read-only` neither refuses nor warns, each writer of a plain ledger continues, and can create another
 //! ledger with the same options.
 
-use inkfast::{Error, LedgerId};
+use inkfast::Error;
+use inkfast::ledger::LedgerId;
 
 /// Checks what has become of a writer that had just created its ledger before the withdrawal.
 pub(crate) fn check(

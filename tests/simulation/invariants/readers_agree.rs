@@ -1,6 +1,6 @@
 //! All readers see what was appended, in order, and nothing beyond the end.
 
-use inkfast::{EntryId, LedgerId};
+use inkfast::ledger::{EntryId, LedgerId};
 
 use crate::oracle::{Event, LedgerHistory};
 use crate::workloads::payload;

@@ -1,6 +1,6 @@
 //! A read of an open ledger that omits an entry which was confirmed before the read began has reported so.
 
-use inkfast::LedgerId;
+use inkfast::ledger::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 

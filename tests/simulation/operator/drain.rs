@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_catalog::Catalog;
 use tokio::time::sleep;
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fastrand::Rng;
-use inkfast::{BookieId, LogOptions, LogWriter, Replication};
+use inkfast::ledger::BookieId;
+use inkfast::{LogOptions, LogWriter, Replication};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{Grant, Right};
 use inkfast_control::withdrawal::Withdrawal;

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use inkfast::{Error, LedgerState};
+use inkfast::Error;
+use inkfast::ledger::LedgerState;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;

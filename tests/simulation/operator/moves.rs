@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use inkfast::admin::Remains;
-use inkfast::{
-    BookieId, Bytes, Client, EntryId, LedgerId, LedgerMetadata, LedgerState, LogOptions, LogWriter,
-    Replication,
-};
+use inkfast::ledger::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast::{Bytes, Client, LogOptions, LogWriter, Replication};
 use inkfast_catalog::access::{Grant, Right};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::Health;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use inkfast::{BookieId, EntryId, Error, LedgerId, LedgerMetadata};
+use inkfast::Error;
+use inkfast::ledger::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_control::health::{Daemons, Health, StopCheck};
 use inkfast_metastore::{Metastore, Scan, Version};
 use tokio::time::sleep;

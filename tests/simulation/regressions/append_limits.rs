@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use inkfast::{
-    Budgets, Client, Config, CreateOptions, Deadlines, LogOptions, LogWriter, Replication,
-};
+use inkfast::ledger::CreateOptions;
+use inkfast::{Budgets, Client, Config, Deadlines, LogOptions, LogWriter, Replication};
 use tokio::time::sleep;
 
 use super::mass_failover::deny_by_default;

@@ -1,6 +1,6 @@
 //! The metastore changes many keys, and the bookies are so far from it that they pause between their checks.
 
-use inkfast::CreateOptions;
+use inkfast::ledger::CreateOptions;
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
 use inkfast_metastore::{Metastore, Transaction};
 

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use inkfast::{BookieId, LedgerMetadata, Replication};
+use inkfast::Replication;
+use inkfast::ledger::{BookieId, LedgerMetadata};
 use inkfast_catalog::Kind;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_metastore::{Metastore, Scan};

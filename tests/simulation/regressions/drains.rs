@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::{Client, CreateOptions, LedgerId, LedgerWriter, Replication};
+use inkfast::ledger::{CreateOptions, LedgerId, LedgerWriter};
+use inkfast::{Client, Replication};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_protocol::BookieId;
 use tokio::time::sleep;

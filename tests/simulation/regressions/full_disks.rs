@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{CreateOptions, LedgerId, Replication};
+use inkfast::Replication;
+use inkfast::ledger::{CreateOptions, LedgerId};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::{Code, Finding, Health};
 use inkfast_disk::Disk;
@@ -31,7 +32,7 @@ fn findings(scenario: &mut Scenario, machine: usize) -> Vec<Finding> {
 /// ledger, the bookie and the number of that disk, and the bookie that has all entries.
 fn outgrow_a_disk(scenario: &mut Scenario, machine: usize) -> (LedgerId, (usize, usize), usize) {
     let client = scenario.client(machine);
-    let append = async |writer: &inkfast::LedgerWriter, count| {
+    let append = async |writer: &inkfast::ledger::LedgerWriter, count| {
         for _ in 0..count {
             writer.append(vec![7; 100_000]).await.unwrap().await.unwrap();
         }

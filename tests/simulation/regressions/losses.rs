@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
-use inkfast::{Client, CursorVersion, EntryId, Error, LedgerId, LogOptions, Replication};
+use inkfast::ledger::{EntryId, LedgerId};
+use inkfast::{Client, CursorVersion, Error, LogOptions, Replication};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::{Daemons, Health, StopCheck};

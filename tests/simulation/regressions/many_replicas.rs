@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::{BookieId, Client, LedgerId, LedgerMetadata, Replication};
+use inkfast::ledger::{BookieId, LedgerId, LedgerMetadata};
+use inkfast::{Client, Replication};
 use inkfast_catalog::Key;
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_metastore::{Metastore, Transaction};

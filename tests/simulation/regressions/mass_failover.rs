@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast::{Error, LedgerId, LedgerState};
+use inkfast::Error;
+use inkfast::ledger::{LedgerId, LedgerState};
 use inkfast_catalog::access::{ALL_CLIENTS, Grant};
 use tokio::time::sleep;
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
-use inkfast::{Client, CreateOptions, LedgerId, LedgerMetadata, LogOptions, Replication};
+use inkfast::ledger::{CreateOptions, LedgerId, LedgerMetadata};
+use inkfast::{Client, LogOptions, Replication};
 use inkfast_catalog::moves::{Intent, Intents, Outcome};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::audit::audited_bookies;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use inkfast::internal::ReadEnd;
-use inkfast::{CreateOptions, EntryId, Error, LedgerId, LedgerState, Replication};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId, LedgerState};
+use inkfast::{Error, Replication};
 use tokio::time::sleep;
 
 use crate::process::simulate;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::{BookieId, Client, Error, LogOptions};
+use inkfast::ledger::BookieId;
+use inkfast::{Client, Error, LogOptions};
 use tokio::time::{Instant, sleep};
 
 use crate::process::simulate;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{
-    Budgets, Client, Config, CreateOptions, Entry, EntryId, Error, Items, LedgerReader, Replication,
-};
+use inkfast::ledger::{CreateOptions, Entry, EntryId, LedgerReader};
+use inkfast::{Budgets, Client, Config, Error, Items, Replication};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;

@@ -1,6 +1,7 @@
 //! The readiness of a bookie that has missed entries.
 
-use inkfast::{BookieId, Replication};
+use inkfast::Replication;
+use inkfast::ledger::BookieId;
 use inkfast_control::health::Readiness;
 
 use super::placement::start;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use inkfast::{EntryId, Error, LogOptions, Replication};
+use inkfast::ledger::EntryId;
+use inkfast::{Error, LogOptions, Replication};
 use tokio::time::sleep;
 
 use crate::process::simulate;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::{join_all, join3};
-use inkfast::{LedgerState, Log, LogOptions, Retention};
+use inkfast::ledger::LedgerState;
+use inkfast::{Log, LogOptions, Retention};
 use tokio::time::{Instant, sleep};
 
 use crate::process::simulate;

@@ -1,7 +1,8 @@
 //! A metastore that starts from an older copy of its directory, and a journal that has lost its end.
 
 use futures::future::try_join_all;
-use inkfast::{EntryId, Error, LedgerId, LogOptions, Replication};
+use inkfast::ledger::{EntryId, LedgerId};
+use inkfast::{Error, LogOptions, Replication};
 use inkfast_control::health::Health;
 use inkfast_control::metastore_recovery::Request;
 use inkfast_disk::MemoryDisk;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use inkfast::{EntryId, LedgerId, Replication};
+use inkfast::Replication;
+use inkfast::ledger::{EntryId, LedgerId};
 use inkfast_disk::Disk;
 
 use crate::process::simulate;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
-use inkfast::{CreateOptions, LedgerId, Log, LogOptions, Replication};
+use inkfast::ledger::{CreateOptions, LedgerId};
+use inkfast::{Log, LogOptions, Replication};
 use inkfast_catalog::repair::RepairSettings;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{Error, LedgerId, Replication};
+use inkfast::ledger::LedgerId;
+use inkfast::{Error, Replication};
 use inkfast_control::audit::audited_bookies;
 
 use super::open_ends::set_disk_latency;

@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use inkfast::{CreateOptions, EntryId, LedgerReader, PAYLOAD_BYTES_MAX, Replication};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerReader};
+use inkfast::{PAYLOAD_BYTES_MAX, Replication};
 use inkfast_control::metastore_recovery::{Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;

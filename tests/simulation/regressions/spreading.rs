@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use inkfast::{BookieId, LedgerId, LedgerMetadata, Replication};
+use inkfast::Replication;
+use inkfast::ledger::{BookieId, LedgerId, LedgerMetadata};
 use inkfast_control::health::{Daemons, StopCheck};
 
 use super::placement;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{EntryId, ErrorKind, LedgerId, Replication};
+use inkfast::ledger::{EntryId, LedgerId};
+use inkfast::{ErrorKind, Replication};
 use inkfast_disk::Disk;
 
 use crate::process::simulate;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{EntryId, LedgerId, Replication};
+use inkfast::Replication;
+use inkfast::ledger::{EntryId, LedgerId};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;

@@ -3,7 +3,8 @@
 use std::time::SystemTime;
 
 use futures::TryStreamExt;
-use inkfast::{BookieId, LedgerMetadata, LogOptions, Replication};
+use inkfast::ledger::{BookieId, LedgerMetadata};
+use inkfast::{LogOptions, Replication};
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::metastore_recovery::Request;

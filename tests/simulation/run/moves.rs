@@ -6,7 +6,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use futures::future::join_all;
 use futures::{FutureExt, TryStreamExt};
-use inkfast::{Client, Error, LedgerMetadata};
+use inkfast::ledger::LedgerMetadata;
+use inkfast::{Client, Error};
 use inkfast_control::planner::Planner;
 use tokio::time::sleep;
 

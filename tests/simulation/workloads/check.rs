@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, LedgerMetadata, LedgerState};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast::{Client, Error};
 use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
 use tokio::time::sleep;

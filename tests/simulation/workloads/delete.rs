@@ -1,6 +1,6 @@
 //! Deletes ledgers, also while they are written, read and recovered.
 
-use inkfast::LedgerId;
+use inkfast::ledger::LedgerId;
 
 use super::Session;
 use crate::oracle::Event;

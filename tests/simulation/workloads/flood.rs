@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join3;
-use inkfast::{CreateOptions, EntryId, LedgerId};
+use inkfast::ledger::{CreateOptions, EntryId, LedgerId};
 use tokio::time::{sleep, timeout};
 
 use super::Session;

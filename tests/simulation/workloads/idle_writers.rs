@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt, TryStreamExt};
-use inkfast::{
-    CreateOptions, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, LedgerWriter, Log,
-    LogOptions, LogWriter,
+use inkfast::ledger::{
+    CreateOptions, EntryId, LedgerId, LedgerMetadata, LedgerState, LedgerWriter,
 };
+use inkfast::{Error, Log, LogOptions, LogWriter};
 use tokio::time::{sleep, timeout};
 
 use super::{RETRY_PAUSE, Session, late_add};

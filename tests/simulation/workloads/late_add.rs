@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use inkfast::{BookieId, EntryId, LedgerMetadata};
+use inkfast::ledger::{BookieId, EntryId, LedgerMetadata};
 use inkfast_protocol::messages::{FragmentDescriptor, OpenSession, encode_session, kind};
 use inkfast_protocol::{Entry, EntryHeader, Places};
 use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};

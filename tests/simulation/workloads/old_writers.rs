@@ -2,7 +2,7 @@
 //! beyond the end is confirmed.
 
 use futures::future::join_all;
-use inkfast::{EntryId, LedgerWriter};
+use inkfast::ledger::{EntryId, LedgerWriter};
 
 use super::{Session, payload, write};
 use crate::oracle::Event;

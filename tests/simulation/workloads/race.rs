@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::{EntryId, LedgerWriter};
+use inkfast::ledger::{EntryId, LedgerWriter};
 use tokio::time::sleep;
 
 use super::{Session, delete, payload, recover, tail, write};

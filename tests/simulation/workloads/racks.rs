@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::{BookieId, Client, Config, Fragment, Log, LogOptions, LogWriter, Replication};
+use inkfast::ledger::{BookieId, Fragment};
+use inkfast::{Client, Config, Log, LogOptions, LogWriter, Replication};
 use inkfast_catalog::access::{Grant, Right};
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -95,8 +96,8 @@ impl Confirmed {
 /// does not use the code that it checks.
 pub(crate) async fn crowded(
     client: &Client,
-    pick: fn(&inkfast::LedgerMetadata) -> &[Fragment],
-) -> Result<Vec<inkfast::LedgerMetadata>, inkfast::Error> {
+    pick: fn(&inkfast::ledger::LedgerMetadata) -> &[Fragment],
+) -> Result<Vec<inkfast::ledger::LedgerMetadata>, inkfast::Error> {
     let mut ledgers: Vec<_> = client.list_ledgers(None).try_collect().await?;
     let roster = client.catalog().roster().await?;
     let is_crowded = |Fragment { ensemble, .. }: &Fragment| {

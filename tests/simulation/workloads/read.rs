@@ -1,8 +1,9 @@
 //! Reads what is confirmed of ledgers, while they are written, and later.
 
 use futures::StreamExt;
+use inkfast::Error;
 use inkfast::internal::ReadEnd;
-use inkfast::{EntryId, Error, LedgerId, LedgerReader, LedgerState};
+use inkfast::ledger::{EntryId, LedgerId, LedgerReader, LedgerState};
 
 use super::Session;
 use crate::oracle::Event;

@@ -1,6 +1,7 @@
 //! Recovers ledgers, of dead writers and of living ones, and reads them.
 
-use inkfast::{Deadlines, Error, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Deadlines, Error};
 
 use super::{Session, read};
 use crate::oracle::Event;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use futures::{Stream, StreamExt};
-use inkfast::{Entry, Error, LedgerId};
+use inkfast::Error;
+use inkfast::ledger::{Entry, LedgerId};
 use tokio::time::{sleep, timeout};
 
 use super::{RETRY_PAUSE, Session, race, read, recover, write};
@@ -50,7 +51,7 @@ pub(crate) async fn check(session: Session) {
 /// Follows a ledger to its end, or until nothing comes for a while.
 pub(super) async fn follow(session: &Session, ledger: LedgerId) {
     let Some(reader) = read::open(session, ledger).await else { return };
-    let mut entries: Entries = Box::pin(reader.tail(inkfast::EntryId::FIRST));
+    let mut entries: Entries = Box::pin(reader.tail(inkfast::ledger::EntryId::FIRST));
     let mut previous = None;
     let mut stops = fastrand::u8(..8) == 0;
     while let Some(next) = next(session, ledger, &mut entries).await {

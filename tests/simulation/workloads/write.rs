@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join;
-use inkfast::{CreateOptions, EntryAppend, EntryId, Error, LedgerWriter};
+use inkfast::Error;
+use inkfast::ledger::{CreateOptions, EntryAppend, EntryId, LedgerWriter};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;

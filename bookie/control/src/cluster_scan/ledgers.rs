@@ -6,8 +6,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use inkfast::Replication;
+use inkfast::ledger::{BookieId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast::placement::Rule;
-use inkfast::{BookieId, LedgerId, LedgerMetadata, LedgerState, Replication};
 use inkfast_protocol::Group;
 
 use crate::ends::Size;
@@ -255,7 +256,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use inkfast::EntryId;
+    use inkfast::ledger::EntryId;
     use inkfast_protocol::WriterId;
     use uuid::Uuid;
 

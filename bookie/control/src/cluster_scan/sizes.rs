@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use inkfast::{Client, EntryId};
+use inkfast::Client;
+use inkfast::ledger::EntryId;
 use tokio::time::Instant;
 
 use super::ledgers::{Ledger, Ledgers};

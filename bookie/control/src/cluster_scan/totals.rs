@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use serde::Serialize;
 
 use super::ledgers::Ledgers;

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
-use inkfast::{Error, LedgerId};
+use inkfast::Error;
+use inkfast::ledger::LedgerId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

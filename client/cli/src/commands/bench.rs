@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use hdrhistogram::Histogram;
-use inkfast::{Client, LedgerMetadata, LedgerWriter, PAYLOAD_BYTES_MAX};
+use inkfast::ledger::{LedgerMetadata, LedgerWriter};
+use inkfast::{Client, PAYLOAD_BYTES_MAX};
 use inkfast_testing::{BOOKIES_DEFAULT, Cluster};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;

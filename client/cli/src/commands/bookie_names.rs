@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use uuid::Uuid;

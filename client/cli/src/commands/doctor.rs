@@ -7,7 +7,7 @@ use std::io::{self, BufWriter, Write};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use inkfast::{EntryId, LedgerId};
+use inkfast::ledger::{EntryId, LedgerId};
 use inkfast_bookie::doctor::{self, ListedRecord, RebuildReport, RecordContent};
 
 use crate::error::{CommandError, ignore_closed_output};

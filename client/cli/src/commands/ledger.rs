@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{Client, LedgerId};
+use inkfast::Client;
+use inkfast::ledger::LedgerId;
 
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};

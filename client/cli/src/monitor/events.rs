@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_control::bookies::Bookie;
 use inkfast_control::cluster_scan::ClusterScan;
 use inkfast_control::health::{Health, Member};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::{BookieId, Client};
+use inkfast::Client;
+use inkfast::ledger::BookieId;
 use inkfast_control::health::Members;
 use inkfast_protocol::messages::{BUCKETS_PER_DOUBLING, DirectoryLoad, Load};
 use serde::Serialize;

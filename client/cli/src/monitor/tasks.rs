@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use inkfast::{BookieId, LedgerId};
+use inkfast::ledger::{BookieId, LedgerId};
 use inkfast_control::bookies::Bookie;
 use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;

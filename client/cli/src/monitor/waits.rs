@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use inkfast::{BookieId, LedgerId};
+use inkfast::ledger::{BookieId, LedgerId};
 use inkfast_control::bookies::{Bookie, Bookies};
 use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;

@@ -7,10 +7,10 @@ use std::fmt;
 use std::slice;
 use std::time::Duration;
 
+use inkfast::admin::ForcedEnd;
 use inkfast::admin::LostRange;
-use inkfast::{
-    BookieId, Client, EntryId, Error, ForcedEnd, LedgerMetadata, LedgerReader, LedgerState,
-};
+use inkfast::ledger::{BookieId, EntryId, LedgerMetadata, LedgerReader, LedgerState};
+use inkfast::{Client, Error};
 use inkfast_catalog::Registration;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::{Writer, WriterQuery};

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use inkfast::{LedgerMetadata, LogOptions};
+use inkfast::LogOptions;
+use inkfast::ledger::LedgerMetadata;
 use serde::Serialize;
 
 /// The printed options. The field names are part of the JSON output.

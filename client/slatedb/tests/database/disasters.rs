@@ -4,7 +4,8 @@ use std::error::Error;
 use std::ops::Bound;
 use std::time::Duration;
 
-use inkfast::{Bytes, Client, LedgerId, LedgerState, Retention};
+use inkfast::ledger::{LedgerId, LedgerState};
+use inkfast::{Bytes, Client, Retention};
 use slatedb::config::{FlushOptions, FlushType};
 use slatedb::wal::WalFileRange;
 use slatedb::{Db, DbReader, DbReaderMode};

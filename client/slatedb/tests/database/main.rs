@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use inkfast::{Client, Config, LedgerId, LedgerState, PAYLOAD_BYTES_MAX};
+use inkfast::ledger::{LedgerId, LedgerState};
+use inkfast::{Client, Config, PAYLOAD_BYTES_MAX};
 use inkfast_slatedb::InkfastWal;
 use inkfast_testing::Cluster;
 use slatedb::admin::Admin;

@@ -41,7 +41,7 @@ impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
     /// confirmed](Self::last_add_confirmed). After a crash of the writer, such a read
     /// [may be incomplete](Items::may_be_incomplete), and says so. A read to the end of a
-    /// [force-closed](crate::LedgerMetadata::forced_end) ledger logs a warning.
+    /// [force-closed](crate::ledger::LedgerMetadata::forced_end) ledger logs a warning.
     ///
     /// The stream stops after the last entry, and [resumes](Items) after a retryable error. If the range extends past the
     /// readable entries, it fails with [`Error::BeyondEnd`] or [`Error::NotConfirmed`], and if it is reversed, with

@@ -31,7 +31,8 @@ use super::{spans, tasks};
 use crate::bookies::{Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
 use crate::error::ledger_target;
 use crate::items::entry_range;
-use crate::{Error, Items, LedgerReader};
+use crate::ledger::LedgerReader;
+use crate::{Error, Items};
 
 /// How many bytes of appends take one unit of a task's cooperative budget.
 const BUDGET_UNIT_BYTES: usize = 1 << 10;

@@ -5,7 +5,8 @@ use std::mem;
 
 use fastrand::Rng;
 use futures::TryStreamExt;
-use inkfast::{CreateOptions, Error, LedgerId, LedgerWriter, Replication};
+use inkfast::ledger::{CreateOptions, LedgerId, LedgerWriter};
+use inkfast::{Error, Replication};
 
 use crate::invariants::available_means_usable::{self, Use};
 use crate::invariants::permitted_withdrawal_stops_no_writer;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use inkfast::{Client, Error, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Error};
 use inkfast_archive::internal::Lineage;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::{Catalog, CatalogError};

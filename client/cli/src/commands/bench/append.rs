@@ -9,7 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::{FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt, iter};
-use inkfast::{Append, Client, EntryAppend, Error, LedgerWriter, Log, LogWriter};
+use inkfast::ledger::{EntryAppend, LedgerWriter};
+use inkfast::{Append, Client, Error, Log, LogWriter};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -33,7 +34,7 @@ pub(super) trait Writer: Send + Sync + 'static {
 
 impl Writer for LedgerWriter {
     type Append = EntryAppend;
-    type Position = inkfast::EntryId;
+    type Position = inkfast::ledger::EntryId;
 
     fn append(&self, payload: Bytes) -> impl Future<Output = Result<EntryAppend, Error>> + Send {
         self.append(payload)

@@ -10,7 +10,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use inkfast::{Client, EntryId, Error, LedgerId, LedgerReader, LedgerWriter};
+use inkfast::ledger::{EntryId, LedgerId, LedgerReader, LedgerWriter};
+use inkfast::{Client, Error};
 use inkfast_disk::{evict_from_cache, parse_bytes};
 use tokio::task::JoinSet;
 

@@ -9,7 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::{TryFutureExt, try_join, try_join_all};
 use futures::{Stream, TryStreamExt};
-use inkfast::{Client, Entry, EntryAppend, EntryId, Error, LedgerWriter};
+use inkfast::ledger::{Entry, EntryAppend, EntryId, LedgerWriter};
+use inkfast::{Client, Error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::schedule::Schedule;

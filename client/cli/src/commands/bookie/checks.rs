@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::roster::RosterEntry;
 use inkfast_control::roster::RosterWatch;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use inkfast::{BookieId, Error};
+use inkfast::Error;
+use inkfast::ledger::BookieId;
 use inkfast_catalog::Catalog;
 use inkfast_control::bookies::Bookies;
 use inkfast_control::text::mebibytes;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast::{BookieId, LedgerId};
+use inkfast::ledger::{BookieId, LedgerId};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::decommissioned;
 use inkfast_control::audit::audited_bookies;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use inkfast::{BookieId, Client, Error};
+use inkfast::ledger::BookieId;
+use inkfast::{Client, Error};
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::availability;
 use inkfast_protocol::VersionedLedger;

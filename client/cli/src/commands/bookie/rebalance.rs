@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use inkfast::{Client, Error, ErrorKind, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Error, ErrorKind};
 use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
 use inkfast_control::bookies::Bookies;
 use inkfast_control::planner::Planner;

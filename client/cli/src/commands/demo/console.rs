@@ -5,7 +5,8 @@ use std::fmt::Arguments;
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::{BookieId, Client};
+use inkfast::Client;
+use inkfast::ledger::BookieId;
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Archiver;
 use inkfast_catalog::Catalog;

@@ -1,6 +1,7 @@
 //! `inkfast ledger delete`.
 
-use inkfast::{Client, LedgerId};
+use inkfast::Client;
+use inkfast::ledger::LedgerId;
 use inkfast_control::writers::Writer;
 
 use super::writer_lookup::writer_of;

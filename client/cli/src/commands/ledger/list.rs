@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write as _};
 
-use inkfast::{Client, LedgerMetadata, LedgerState};
+use inkfast::Client;
+use inkfast::ledger::{LedgerMetadata, LedgerState};
 use inkfast_catalog::access::Right;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;

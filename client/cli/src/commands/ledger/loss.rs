@@ -4,9 +4,11 @@
 
 use std::fmt::Write as _;
 
+use inkfast::Client;
 use inkfast::admin::LostRange;
-use inkfast::{
-    BookieId, Client, EntryId, LedgerId, LedgerReader, LedgerState, RecoveryError, Refusal, Remains,
+use inkfast::admin::Remains;
+use inkfast::ledger::{
+    BookieId, EntryId, LedgerId, LedgerReader, LedgerState, RecoveryError, Refusal,
 };
 
 use crate::error::CommandError;

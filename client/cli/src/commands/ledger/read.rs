@@ -2,7 +2,8 @@
 
 use std::io::{self, BufWriter, StdoutLock, Write as _};
 
-use inkfast::{Client, Entry, EntryId, Error, Items, LedgerId, LedgerReader};
+use inkfast::ledger::{Entry, EntryId, LedgerId, LedgerReader};
+use inkfast::{Client, Error, Items};
 use inkfast_text::shell::CommandLine;
 
 use crate::commands::records::{check_range, next_or_flush};

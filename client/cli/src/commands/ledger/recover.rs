@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use inkfast::{Client, Error, LedgerId};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Error};
 use inkfast_control::writers::Writer;
 use serde::Serialize;
 

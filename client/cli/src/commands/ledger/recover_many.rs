@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt};
-use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState};
+use inkfast::ledger::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast::{Client, Error};
 use inkfast_catalog::access::Right;
 use inkfast_control::text::counted;
 use inkfast_control::writers::{GRACE, Writer};

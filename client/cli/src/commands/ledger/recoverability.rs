@@ -1,6 +1,7 @@
 //! Tells a dry run whether the real recovery could succeed.
 
-use inkfast::{Client, LedgerMetadata};
+use inkfast::Client;
+use inkfast::ledger::LedgerMetadata;
 use inkfast_control::availability;
 use inkfast_control::text::counted;
 

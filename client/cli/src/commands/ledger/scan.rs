@@ -4,7 +4,8 @@ use std::pin::Pin;
 
 use futures::future::ready;
 use futures::stream::{Stream, StreamExt, TryStreamExt};
-use inkfast::{Client, Error, LedgerMetadata};
+use inkfast::ledger::LedgerMetadata;
+use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_control::permissions::Permissions;

@@ -5,8 +5,9 @@ use std::io::{IsTerminal, stdin};
 use std::pin::pin;
 use std::time::Duration;
 
+use inkfast::ledger::{EntryId, LedgerWriter};
 use inkfast::placement::lack_of_spare;
-use inkfast::{Bytes, Client, EntryId, LedgerWriter};
+use inkfast::{Bytes, Client};
 use inkfast_protocol::metadata::{check_custom_key, check_custom_size};
 use inkfast_text::shell::CommandLine;
 

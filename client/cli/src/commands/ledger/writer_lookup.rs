@@ -3,7 +3,8 @@
 use std::slice;
 use std::time::Duration;
 
-use inkfast::{Client, Error, LedgerMetadata, LedgerState};
+use inkfast::ledger::{LedgerMetadata, LedgerState};
+use inkfast::{Client, Error};
 use inkfast_control::writers::{Writer, WriterQuery};
 
 use crate::advice::for_advice;

@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use inkfast::{Client, Error, LedgerId, Log, Role};
+use inkfast::ledger::LedgerId;
+use inkfast::{Client, Error, Log, Role};
 use inkfast_catalog::cursors::{Cursors, is_archive_cursor};
 use inkfast_control::cluster_scan::CursorStats;
 use inkfast_protocol::log::Positions;

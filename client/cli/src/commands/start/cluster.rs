@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::thread;
 
 use futures::future::OptionFuture;
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
 use inkfast_text::shell;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_bookie::{Config, Options};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::validation::check_address;

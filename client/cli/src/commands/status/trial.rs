@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::{Client, CreateOptions, Error, Replication};
+use inkfast::ledger::CreateOptions;
+use inkfast::{Client, Error, Replication};
 use tokio::time::timeout;
 
 const ENTRY: &[u8] = b"inkfast status";

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use inkfast::{BookieId, Client, LedgerId};
+use inkfast::Client;
+use inkfast::ledger::{BookieId, LedgerId};
 use serde::Serialize;
 
 use super::{Json, PAGE, Parameters, QueryError, json, scan};

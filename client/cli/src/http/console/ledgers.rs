@@ -1,6 +1,7 @@
 //! The list of ledgers, and the details of a ledger. Neither has custom metadata, which belongs to the application.
 
-use inkfast::{Client, LedgerId};
+use inkfast::Client;
+use inkfast::ledger::LedgerId;
 use inkfast_control::cluster_scan::Ledger;
 use inkfast_control::health::Health;
 use inkfast_control::writers::Writer;

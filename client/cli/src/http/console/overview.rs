@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use inkfast::BookieId;
+use inkfast::ledger::BookieId;
 use inkfast_control::bookies::Bookie;
 use inkfast_control::cluster_scan::Totals;
 use inkfast_control::health::Health;

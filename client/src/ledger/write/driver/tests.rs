@@ -15,8 +15,9 @@ use super::group::Sending;
 use super::*;
 use crate::bookies::AddEvent;
 use crate::bookies::test_bookie::{self, BOOKIE};
+use crate::ledger::LedgerWriter;
 use crate::test_ledger;
-use crate::{Budgets, Deadlines, LedgerWriter};
+use crate::{Budgets, Deadlines};
 
 #[derive(Clone)]
 struct SilentBookie;
