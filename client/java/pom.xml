@@ -5,7 +5,7 @@
 
   <groupId>io.inkfast</groupId>
   <artifactId>inkfast</artifactId>
-  <version>0.1.8</version>
+  <version>0.2.0</version>
   <name>Inkfast</name>
   <description>The Java client of Inkfast, a replicated store of ledgers and logs.</description>
   <!-- scripts/package replaces the property by the address of the repository. -->

@@ -75,7 +75,7 @@ impl Config {
     /// use inkfast::{Client, Config, Identity};
     ///
     /// # async fn connect(secrets: [Vec<u8>; 3]) -> Result<(), Box<dyn std::error::Error>> {
-    /// let [ca, certificate, key] = &secrets; // PEM or DER
+    /// let [ca, certificate, key] = &secrets; // PEM
     /// let identity = Identity::from_bytes(ca, certificate, key)?;
     /// let client = Client::connect(Config::new(vec!["meta1:7000".into()], identity)).await?;
     /// # Ok(())

@@ -122,7 +122,9 @@ fn files_from_windows_work_and_a_skipped_certificate_is_reported() {
     for name in ["client.toml", "certs/ca.pem", "certs/client.pem", "certs/client.key"] {
         let path = cluster.home().join(name);
         let text = fs::read_to_string(&path).unwrap().replace('\n', "\r\n  ");
-        let text = format!("\u{feff}{text}# -----BEGIN CERTIFICATE-----\r\n");
+        let trusted =
+            "-----BEGIN TRUSTED CERTIFICATE-----\r\nAAAA\r\n-----END TRUSTED CERTIFICATE-----";
+        let text = format!("\u{feff}{text}{}", if name == "certs/ca.pem" { trusted } else { "" });
         fs::write(path, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
     }
     let outcome = cluster.cli.run(&["log", "list"]);

@@ -20,7 +20,7 @@
 extern "C" {
 #endif
 
-#define INKFAST_VERSION "0.1.8"
+#define INKFAST_VERSION "0.2.0"
 
 typedef uint64_t inkfast_handle;
 typedef inkfast_handle inkfast_call;

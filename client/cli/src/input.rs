@@ -6,13 +6,10 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use inkfast::{Error, PAYLOAD_BYTES_MAX};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, stdin};
-use tokio::time::{Duration, timeout};
 
 use crate::error::CommandError;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// How long to read an oversized line in order to report its size.
-const LINE_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Parses the size of an entry.
 pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
@@ -121,35 +118,12 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
             return Ok(());
         }
 
-        // The line is too long. Its rest is read only to report its size.
         let Self { bytes_max, returned, .. } = *self;
-        let size = match timeout(LINE_END_TIMEOUT, self.skip_line()).await {
-            Ok(skipped_bytes) => (bytes_max + skipped_bytes?).to_string(),
-            // Stop counting after the timeout, because the line may never end.
-            Err(_) => format!("more than {bytes_max}"),
-        };
         let line_number = returned + 1;
         Err(io::Error::other(format!(
-            "line {line_number} has {size} bytes, and the limit is {bytes_max}; --chunk-bytes splits the input by \
-             size, not by line"
+            "line {line_number} is longer than the limit of {bytes_max} bytes; --chunk-bytes splits the input by size, \
+             not by line"
         )))
-    }
-
-    /// Skips the rest of the line, including its newline, and returns the number of skipped bytes.
-    async fn skip_line(&mut self) -> io::Result<u64> {
-        let mut skipped_bytes = 0;
-        loop {
-            let buffered = self.input.fill_buf().await?;
-            let newline = buffered.iter().position(|byte| *byte == b'\n');
-            let count = newline.map_or(buffered.len(), |newline| newline + 1);
-            self.input.consume(count);
-            skipped_bytes += count as u64;
-
-            let is_end_of_input = count == 0;
-            if newline.is_some() || is_end_of_input {
-                return Ok(skipped_bytes);
-            }
-        }
     }
 }
 
@@ -187,20 +161,20 @@ mod tests {
         assert_eq!(endless.next().await.unwrap().unwrap().len(), 1000);
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_line_over_the_limit_is_an_error() {
         let mut entries = InputEntries::whole_lines(&b"1234\n123\n12345678\n1\n"[..], 5);
         assert_eq!(entries.next().await.unwrap().unwrap(), "1234\n");
         assert_eq!(entries.next().await.unwrap().unwrap(), "123\n");
         let error = entries.next().await.unwrap_err().to_string();
-        assert!(error.starts_with("line 3 has 9 bytes, and the limit is 5;"), "{error}");
+        assert!(error.starts_with("line 3 is longer than the limit of 5 bytes;"), "{error}");
         assert_eq!(all(InputEntries::whole_lines(b"12345", 5)).await, ["12345"]);
 
         // The line has no end yet.
         let (mut writer, reader) = tokio::io::duplex(100);
         writer.write_all(b"123456").await.unwrap();
         let error = InputEntries::whole_lines(reader, 5).next().await.unwrap_err().to_string();
-        assert!(error.starts_with("line 1 has more than 5 bytes"), "{error}");
+        assert!(error.starts_with("line 1 is longer than the limit"), "{error}");
     }
 
     #[tokio::test]

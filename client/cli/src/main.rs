@@ -69,7 +69,7 @@ mod views;
 /// that matter: the others are part of every election and of every shutdown.
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 /// The default log levels of the other commands, which report most problems themselves.
-const COMMAND_LEVELS: &str = "error,inkfast_wire::pem_text=warn,inkfast::bookies::timestamps=warn,\
+const COMMAND_LEVELS: &str = "error,inkfast_wire::pem_file=warn,inkfast::bookies::timestamps=warn,\
                               inkfast::ledger::write::driver::fragments=warn,inkfast_archive=warn";
 
 fn main() -> ExitCode {

@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::config::parse_duration;
 use time::OffsetDateTime;
-use time::format_description::well_known::{Rfc2822, Rfc3339};
+use time::format_description;
+use time::parsing::Parsed;
 
 use crate::error::CommandError;
 use crate::output::{exact_date, note};
@@ -13,6 +14,16 @@ const FORMS: &str = "use an age such as 2h or 7d, a date such as 2026-12-30, or 
                      '2026-12-30 21:55' (UTC) or '2026-12-30 22:55 +01:00'";
 const LOCAL_TIME_ADVICE: &str =
     "times are in UTC, so add the offset to a local time, as in '2026-12-30 22:55 +01:00'";
+/// A date, with an optional time of day, which may have an offset.
+const ISO_FORMAT: &str = "[year]-[month]-[day][optional [\
+    [first [T] [ ]][hour]:[minute][optional [:[second][optional [.[subsecond]]]]]\
+    [optional [[optional [ ]][first [Z] [UTC] [[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]]]]]\
+    ]]";
+/// The time that `git log` prints.
+const GIT_FORMAT: &str = "[weekday repr:short] [month repr:short] [day padding:none] [hour]:[minute]:[second] [year] \
+                          [offset_hour sign:mandatory][offset_minute]";
+const DIGITS_FORMAT: &str =
+    "[year][month][day][optional [[hour][optional [[minute][optional [[second]]]]]]]";
 /// The number of words in the longest form, which is that of `git log`.
 const WORDS_MAX: usize = 6;
 /// A number from here on is probably a Unix time: as such it is in 2001 or later, and as an age it exceeds 31 years.
@@ -51,21 +62,26 @@ impl Since {
 
 /// Parses an age, or a date with an optional time and offset. A bare number is refused, because it may be a position.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let with_zone = text.trim();
-    let text = with_zone.trim_end_matches(" UTC").trim_end_matches(" utc");
+    let text = text.trim();
     let age = text.strip_suffix(" ago").unwrap_or(text);
     let is_bare_number = age.parse::<u64>().is_ok();
     if !is_bare_number && let Ok(age) = parse_age(age) {
         return Ok(time_before(age));
     }
 
-    if let Some(time) = parse_iso_date(text).or_else(|| parse_date_with_weekday(with_zone)) {
-        return Ok(time.into());
+    let parsed = parse_in(ISO_FORMAT, text).or_else(|| parse_in(GIT_FORMAT, text)).ok_or(FORMS)?;
+    match OffsetDateTime::try_from(parsed) {
+        Ok(time) => Ok(time.into()),
+        Err(_) => Err(format!("use another date: there is no such day as {text}")),
     }
-    match nonexistent_day(text) {
-        Some(day) => Err(format!("use another date: there is no such day as {day}")),
-        None => Err(FORMS.to_owned()),
-    }
+}
+
+/// Parses the whole text in a format of the crate `time`. The time of day defaults to midnight, and the offset to UTC.
+fn parse_in(format: &str, text: &str) -> Option<Parsed> {
+    let format = format_description::parse_owned::<2>(format).expect("the format is valid");
+    let mut parsed = Parsed::new().with_hour_24(0)?.with_offset_hour(0)?;
+    let rest = parsed.parse_item(text.as_bytes(), &format).ok()?;
+    rest.is_empty().then_some(parsed)
 }
 
 /// Parses a duration, and warns if its point may separate thousands, as in `604.800s`. Larger units refuse that form.
@@ -92,14 +108,11 @@ fn may_separate_thousands(text: &str) -> bool {
 /// from ten years ago to a year ahead, in any unit from seconds to nanoseconds.
 pub(crate) fn time_in_digits(number: u64, now: SystemTime) -> Option<SystemTime> {
     let digits = number.to_string();
-    if digits.starts_with("20") && [8, 10, 12, 14].contains(&digits.len()) {
-        let mut text = format!("{digits:0<14}");
-        for (index, separator) in [(4, '-'), (7, '-'), (10, 'T'), (13, ':'), (16, ':')] {
-            text.insert(index, separator);
-        }
-        if let Some(date) = parse_iso_date(&text) {
-            return Some(date.into());
-        }
+    if digits.starts_with("20")
+        && let Some(parsed) = parse_in(DIGITS_FORMAT, &digits)
+        && let Ok(date) = OffsetDateTime::try_from(parsed)
+    {
+        return Some(date.into());
     }
 
     let year = Duration::from_secs(365 * 86_400);
@@ -110,77 +123,6 @@ pub(crate) fn time_in_digits(number: u64, now: SystemTime) -> Option<SystemTime>
     let unix_time =
         units.into_iter().map(|unit| unit(number)).find(|time| recent.contains(time))?;
     Some(UNIX_EPOCH + unix_time)
-}
-
-/// Returns the date at the start of `text` if it has the right form but is not in the calendar, such as `2026-02-30`.
-fn nonexistent_day(text: &str) -> Option<&str> {
-    let date = text.get(.."2026-12-30".len())?;
-    let form = date.replace(|character: char| character.is_ascii_digit(), "0");
-    (form == "0000-00-00" && parse_iso_date(date).is_none()).then_some(date)
-}
-
-/// Parses a date of ISO 8601 by completing it to RFC 3339. For example, `2026-12-30 21:55 +0100` has the clock `21:55`
-/// and the offset `+0100`, and becomes `2026-12-30T21:55:00+01:00`.
-fn parse_iso_date(text: &str) -> Option<OffsetDateTime> {
-    let (date, rest) = text.split_at_checked("2026-12-30".len())?;
-    // One character separates the date from the clock.
-    let rest = if rest.is_empty() { "00:00" } else { rest.get(1..)? };
-    let offset_start = rest.find(['+', '-', 'Z', 'z']).unwrap_or(rest.len());
-    let (clock, offset) = rest.split_at(offset_start);
-
-    // `date -Ins` prints a decimal comma.
-    let mut clock = clock.trim().replace(',', ".");
-    // After a sign, as in `2026-12-30-8:00`, such an hour may be meant as an offset.
-    if clock.find(':') == Some(1) && text[date.len()..].starts_with([' ', 'T']) {
-        clock.insert(0, '0');
-    }
-    if clock.len() == "21:55".len() {
-        clock += ":00";
-    }
-
-    let offset = match offset.split_at_checked("+01".len()) {
-        Some((hours, "")) => format!("{hours}:00"),
-        Some((hours, minutes)) if !minutes.starts_with(':') => format!("{hours}:{minutes}"),
-        None if offset.is_empty() => "Z".to_owned(),
-        _ => offset.to_owned(),
-    };
-    OffsetDateTime::parse(&format!("{date}T{clock}{offset}"), &Rfc3339).ok()
-}
-
-/// Parses the forms that begin with a weekday.
-fn parse_date_with_weekday(text: &str) -> Option<OffsetDateTime> {
-    let words: Vec<_> = text.split_whitespace().collect();
-    let weekday = words.first()?.trim_end_matches(',');
-    let weekdays = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-    if !weekdays.iter().any(|name| name.eq_ignore_ascii_case(weekday)) {
-        return None;
-    }
-
-    let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
-    let [day, month, year, clock, zone] = match words[1..] {
-        // systemd prints `Wed 2026-12-30 21:55:00 UTC`.
-        [date, clock, zone] => {
-            return parse_iso_date(&format!("{date} {clock} {}", offset_of(zone)?));
-        }
-        // `date -R` prints `Wed, 30 Dec 2026 21:55:00 +0100`.
-        [day, month, year, clock, zone] if is_number(day) => [day, month, year, clock, zone],
-        // `git log` prints `Wed Dec 30 21:55:00 2026 +0100`.
-        [month, day, clock, year, zone] if is_number(year) => [day, month, year, clock, zone],
-        // `date` prints `Wed Dec 30 21:55:00 UTC 2026`.
-        [month, day, clock, zone, year] => [day, month, year, clock, zone],
-        _ => return None,
-    };
-    let reordered = format!("{weekday}, {day} {month} {year} {clock} {}", offset_of(zone)?);
-    OffsetDateTime::parse(&reordered, &Rfc2822).ok()
-}
-
-/// Returns the offset of a zone. Most names are ambiguous: CST is used in both America and China.
-fn offset_of(zone: &str) -> Option<&str> {
-    match zone {
-        "UTC" | "GMT" => Some("+0000"),
-        offset if offset.starts_with(['+', '-']) => Some(offset),
-        _ => None,
-    }
 }
 
 /// Returns the time that is `age` ago.
@@ -274,22 +216,17 @@ mod tests {
         for text in [
             "1970-01-02",
             "1970-01-02 00:00",
-            "1970-01-02 00:00 utc",
             "1970-01-02 00:00:00 UTC",
             "1970-01-02T00:00Z",
-            "1970-01-02t00:00:00.000z",
+            "1970-01-02T00:00:00.000Z",
             "1970-01-02T01:00+01:00",
+            "1970-01-02 01:00 +01:00",
             "1970-01-02T01:00:00+01:00",
-            "1970-01-02T01:00:00,000000000+01:00",
-            "fri Jan 2 01:00:00 1970 +0100",
             "1970-01-02T05:30:00+0530",
             "1970-01-01 20:30:00 -0330",
+            "1970-01-01 23:30 -00:30",
             "1970-01-01 16:00:00.000000-08",
             "Fri Jan 2 01:00:00 1970 +0100",
-            "1970-01-02 0:00",
-            "Fri Jan  2 00:00:00 UTC 1970",
-            "Fri, 02 Jan 1970 01:00:00 +0100",
-            "Fri 1970-01-02 00:00:00 UTC",
         ] {
             assert_eq!(parse_time(text), Ok(UNIX_EPOCH + DAY), "{text}");
         }
@@ -306,6 +243,7 @@ mod tests {
             "30.12.2026",
             "1970-13-01",
             "2026-12-301",
+            "2026-12-30+08:00",
             "2026-12-30 21:55 CET",
             "2026-12-30 09:55 PM",
             "2026-12-30 21:55 +1",
@@ -321,10 +259,10 @@ mod tests {
 
     #[test]
     fn only_a_day_that_is_not_in_the_calendar_is_said_not_to_exist() {
-        for text in ["2026-02-30", "2026-02-29 21:55", "2026-30-12"] {
+        for text in ["2026-02-30", "2026-02-29 21:55"] {
             assert!(parse_time(text).unwrap_err().contains("no such day"), "{text}");
         }
-        for text in ["2028-02-29 25:00", "30-12-2026", "1798761600"] {
+        for text in ["2028-02-29 25:00", "30-12-2026", "2026-30-12", "1798761600"] {
             assert_eq!(parse_time(text).unwrap_err(), FORMS, "{text}");
         }
     }

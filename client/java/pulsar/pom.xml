@@ -5,7 +5,7 @@
 
   <groupId>io.inkfast</groupId>
   <artifactId>inkfast-pulsar</artifactId>
-  <version>0.1.8</version>
+  <version>0.2.0</version>
   <description>Lets an Apache Pulsar broker store its ledgers in Inkfast. Experimental.</description>
 
   <properties>

@@ -199,12 +199,6 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         let before_error = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before_error.matches('\n').count() + 1;
 
-        // A byte order mark is invisible in an editor, so it gets a message of its own.
-        let from_error = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
-        if from_error.starts_with('\u{feff}') {
-            return format!("line {line}: the line has a byte order mark, probably from a file that was appended: remove it");
-        }
-
         // The parser's message quotes a value of the wrong type, so check that the value is not a private key.
         match check_no_key("the setting", error.message()) {
             Ok(()) => format!("line {line}: {}", error.message()),
@@ -216,12 +210,6 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_byte_order_mark_inside_the_file_is_named() {
-        let error = parse::<ClientFile>("identity = 'a'\n\u{feff}certs = 'certs'").err().unwrap();
-        assert!(error.starts_with("line 2: the line has a byte order mark"), "{error}");
-    }
 
     #[test]
     fn only_metastore_and_certs_are_required() {

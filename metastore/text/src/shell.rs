@@ -5,6 +5,9 @@
 
 use std::fmt::{self, Display};
 
+/// Stands for a value that cannot be pasted. It is a syntax error in a shell, so the command does not run.
+const PLACEHOLDER: &str = "(type the name here)";
+
 /// An `inkfast` command, which is displayed so that a POSIX shell passes each argument on unchanged.
 ///
 /// The arguments keep their order. But if a positional argument begins with a dash, the options come first, and the
@@ -38,7 +41,9 @@ impl CommandLine {
 
     /// Adds a positional argument that always has quotes, so that an operator can add a `*` to it.
     pub fn pattern(self, value: &str) -> Self {
-        self.positional(value, in_quotes(value))
+        let word = word(value);
+        let quoted = if word == value { format!("'{word}'") } else { word };
+        self.positional(value, quoted)
     }
 
     /// Adds an option with a value.
@@ -96,41 +101,22 @@ pub fn option(name: &'static str, value: impl Display) -> String {
 }
 
 /// Returns a value as one word of a shell, with quotes only if it needs them.
+///
+/// A message cannot show every value so that it can be pasted: the output escapes an unprintable character, and a
+/// backtick would end the advice within its message. Such a value becomes a placeholder, and not another value.
 pub fn word(value: impl Display) -> String {
     let value = value.to_string();
-    let is_plain = |character: char| character.is_alphanumeric() || "-_./:,@+".contains(character);
-    if !value.is_empty() && value.chars().all(is_plain) { value } else { in_quotes(&value) }
+    match shlex::try_quote(&value) {
+        Ok(quoted) if !value.contains('`') && !value.contains(is_unprintable) => {
+            quoted.into_owned()
+        }
+        _ => PLACEHOLDER.to_owned(),
+    }
 }
 
 /// Returns whether a character could alter a terminal, break a line or reorder it.
 pub fn is_unprintable(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Puts a value in single quotes, which are closed around each character that cannot be within them.
-///
-/// For example, `it's` becomes `'it'\''s'`.
-fn in_quotes(value: &str) -> String {
-    let mut text = String::from("'");
-    for character in value.chars() {
-        if character == '\'' || character == '\\' {
-            // In fish, a backslash within the quotes could escape the closing one.
-            text += &format!(r"'\{character}'");
-        } else if character == '\n' {
-            // A command substitution would drop a newline. Shells from before POSIX 2024 may take this as plain text.
-            text += r"'$'\n''";
-        } else if character == '`' || is_unprintable(character) {
-            // A backtick would end the advice within its message, and the output would escape the other characters.
-            // So the shell's `printf` produces the character from its bytes, such as `\140` for a backtick.
-            let octal: String =
-                character.to_string().bytes().map(|byte| format!(r"\{byte:03o}")).collect();
-            text += &format!(r#"'"$(printf '{octal}')"'"#);
-        } else {
-            text.push(character);
-        }
-    }
-    text.push('\'');
-    text
 }
 
 #[cfg(test)]
@@ -160,19 +146,11 @@ mod tests {
     #[test]
     fn a_shell_passes_every_value_on_unchanged() {
         let mut values = Vec::from(
-            [
-                "",
-                "a;echo b",
-                "$(echo a)",
-                "!!`echo !a`!!",
-                r"\';echo a;'",
-                "{a,b}",
-                "\u{e4}\u{202e}",
-            ]
-            .map(str::to_owned),
+            ["", "a;echo b", "$(echo a)", "!!'echo !a'!!", r"\';echo a;'", "{a,b}", "\u{e4}"]
+                .map(str::to_owned),
         );
-        for character in '\u{1}'..='\u{7f}' {
-            if character != '\n' && character != '-' {
+        for character in ' '..='~' {
+            if character != '`' && character != '-' {
                 values.push(character.to_string());
                 values.push(format!("{character}a{character}{character}b"));
             }
@@ -191,11 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn a_newline_does_not_end_the_command() {
-        let line = CommandLine::new("log").arg("a\necho b\n").to_string();
-        assert!(!line.contains('\n'), "{line}");
-        assert_eq!(arguments_in("bash", &line), ["log", "a\necho b\n"]);
-        assert_eq!(arguments_in("sh", &line).len(), 2);
+    fn a_command_with_a_value_that_cannot_be_pasted_does_not_run() {
+        for value in ["a\necho b\n", "`echo a`", "a\u{202e}", "\u{1b}", "\0"] {
+            let line = CommandLine::new("log").arg(value).to_string();
+            assert!(!line.contains('`') && !line.contains(is_unprintable), "{line}");
+            for shell in ["sh", "bash"] {
+                assert_eq!(arguments_in(shell, &line), [""; 0], "{shell}");
+            }
+        }
     }
 
     #[test]

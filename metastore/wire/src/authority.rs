@@ -16,9 +16,8 @@ use rustls::pki_types::CertificateDer;
 
 use crate::{
     IdentityError, PeerName, Role, Signer, StoredCertificate,
-    credentials::{PEM_ADVICE, read, read_certificates},
     names::{check_label, file_stem, role_name},
-    pem_text::normalise_pem,
+    pem_file::{PemFile, read, read_certificates},
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -78,12 +77,11 @@ impl CertificateAuthority {
         let key_path = dir.join("ca.key");
         let bad_certificate = |error: String| IdentityError::bad(&certificate_path, error);
         let certificates = read_certificates(&certificate_path)?;
-        let key_pem = normalise_pem(&key_path, &read(&key_path)?);
-        // The parser's error is dropped, because it may quote the private key.
-        let key = KeyPair::from_pem(&key_pem).map_err(|_| {
+        let key = PemFile { path: &key_path, bytes: &read(&key_path)? }.key()?;
+        let key = KeyPair::try_from(&key).map_err(|_| {
             IdentityError::bad(
                 &key_path,
-                format!("no unencrypted PKCS #8 key in PEM: {PEM_ADVICE}"),
+                "the key is not in PKCS #8: convert it with `openssl pkey`",
             )
         })?;
 

@@ -1,13 +1,12 @@
-//! Parses stored certificates and keys, and builds the TLS configuration from them.
+//! Verifies stored certificates and keys, and builds the TLS configuration from them.
 
 use std::{path::Path, sync::Arc};
 
-use inkfast_text::file::read_bytes;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     RootCertStore,
     client::Resumption,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer},
     server::WebPkiClientVerifier,
 };
 
@@ -16,17 +15,12 @@ use crate::{
     CertificateState, IdentityError, PeerName, Role,
     algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
     chain::{CertificationPath, Chain},
-    names::check_no_key,
-    pem_text::normalise_pem,
+    pem_file::PemFile,
     quic_config::server_config,
 };
 
 /// The protocol's name in TLS. Peers that speak another protocol fail in the TLS handshake.
 const ALPN: &[u8] = b"inkfast";
-
-/// The advice that replaces the error of a PEM parser. Such an error quotes the text that it cannot parse, and any file
-/// may hold a private key.
-pub(crate) const PEM_ADVICE: &str = "check that it is complete and has its original line breaks";
 
 /// What a connection needs to prove the name of this process and to verify its peer.
 pub(crate) struct Credentials {
@@ -54,8 +48,8 @@ impl<'a> VerifiedChain<'a> {
     ///
     /// `authority` has the certificates of the trusted CAs. Without a `role`, any role is accepted.
     pub(crate) fn new(
-        authority: Part<'_>,
-        certificate: Part<'a>,
+        authority: PemFile<'_>,
+        certificate: PemFile<'a>,
         role: Option<Role>,
     ) -> Result<Self, IdentityError> {
         let authorities = authority.certificates()?;
@@ -75,7 +69,7 @@ impl<'a> VerifiedChain<'a> {
     }
 
     /// Fails if TLS cannot sign with the key, or if it is not the certificate's.
-    pub(crate) fn with_key(self, key: Part<'_>) -> Result<Credentials, IdentityError> {
+    pub(crate) fn with_key(self, key: PemFile<'_>) -> Result<Credentials, IdentityError> {
         let certificate_path = self.path;
         let own_certificate = self.certificates[0].clone();
         self.configure(key.key()?).map_err(|error| {
@@ -144,74 +138,6 @@ impl<'a> VerifiedChain<'a> {
     }
 }
 
-/// A certificate or a key, and its path for errors.
-#[derive(Clone, Copy)]
-pub(crate) struct Part<'a> {
-    pub(crate) path: &'a Path,
-    pub(crate) bytes: &'a [u8],
-}
-
-impl Part<'_> {
-    /// Decodes one certificate or more. An empty list is an error.
-    fn certificates(self) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-        if self.is_der() {
-            return Ok(vec![CertificateDer::from(self.bytes.to_vec())]);
-        }
-
-        let certificates: Result<Vec<_>, _> =
-            CertificateDer::pem_slice_iter(self.pem().as_bytes()).collect();
-        // The parser's error is dropped, because it quotes the file, which may hold a private key.
-        let certificates = certificates
-            .map_err(|_| IdentityError::bad(self.path, format!("invalid PEM: {PEM_ADVICE}")))?;
-        if certificates.is_empty() {
-            return Err(IdentityError::bad(self.path, "no PEM certificate found"));
-        }
-        Ok(certificates)
-    }
-
-    /// Decodes a private key from DER or PEM. The PEM parser's error is dropped, because it may quote the key.
-    fn key(self) -> Result<PrivateKeyDer<'static>, IdentityError> {
-        if self.is_der() {
-            return PrivateKeyDer::try_from(self.bytes.to_vec())
-                .map_err(|error| IdentityError::bad(self.path, error));
-        }
-        let pem = self.pem();
-        PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
-            // An encrypted key has "ENCRYPTED" in its PEM label (PKCS #8), or in a header (the older formats).
-            let why = if pem.contains("ENCRYPTED") {
-                "the key is encrypted: decrypt it with `openssl pkey`".to_owned()
-            } else {
-                format!("no valid PEM private key: {PEM_ADVICE}")
-            };
-            IdentityError::bad(self.path, why)
-        })
-    }
-
-    /// Whether this is DER, which begins with a sequence, and not text with PEM in it.
-    fn is_der(self) -> bool {
-        const SEQUENCE: u8 = 0x30;
-        self.bytes.first() == Some(&SEQUENCE)
-            && !String::from_utf8_lossy(self.bytes).contains("-----BEGIN")
-    }
-
-    fn pem(self) -> String {
-        normalise_pem(self.path, self.bytes)
-    }
-}
-
 pub(crate) fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
-    check_no_key("the path of the certificates", path)?;
-    read_bytes(path)
-        .map_err(|error| IdentityError::Read { path: path.into(), why: error.to_string() })
-}
-
-/// Reads the certificates of a file. An empty list is an error.
-pub(crate) fn read_certificates(
-    path: &Path,
-) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-    Part { path, bytes: &read(path)? }.certificates()
 }

@@ -7,8 +7,9 @@ use inkfast_text::shell;
 use crate::{
     CertificateState,
     certificate_state::now_ms,
-    credentials::{Credentials, Part, VerifiedChain},
+    credentials::{Credentials, VerifiedChain},
     names::{IdentityError, PeerName, Role, check_label},
+    pem_file::PemFile,
     renewal::{CredentialFiles, CurrentCredentials},
     validity::{date, not_valid_yet},
 };
@@ -46,7 +47,7 @@ impl Identity {
     }
 
     /// Creates an identity from memory, for programs that do not keep their keys in files. Each
-    /// argument is PEM or DER, with the same content as the file that [`load`](Self::load) reads:
+    /// argument is PEM, with the same content as the file that [`load`](Self::load) reads:
     /// the CA certificate, this process's certificate, and its key.
     ///
     /// Fails if the three do not match, or if peers would reject the certificate.
@@ -57,11 +58,11 @@ impl Identity {
     ) -> Result<Self, IdentityError> {
         // The paths only name the parts in errors. `None` accepts a certificate of any role.
         let credentials = VerifiedChain::new(
-            Part { path: Path::new("the CA certificate"), bytes: authority },
-            Part { path: Path::new("the certificate"), bytes: certificate },
+            PemFile { path: Path::new("the CA certificate"), bytes: authority },
+            PemFile { path: Path::new("the certificate"), bytes: certificate },
             None,
         )?
-        .with_key(Part { path: Path::new("the key"), bytes: key })?;
+        .with_key(PemFile { path: Path::new("the key"), bytes: key })?;
         Ok(Self(Arc::new(CurrentCredentials::of_memory(credentials))))
     }
 

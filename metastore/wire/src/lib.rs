@@ -88,15 +88,9 @@
 //!
 //! # Versions
 //!
-//! A program uses a version's features only with peers that support it ([`Peer::version`]). A field
-//! that an earlier release omits means "unknown", never "no".
-//!
-//! | version | what it adds |
-//! |---|---|
-//! | 1 | |
-//! | 2 | Bookies accept entries of up to 16 MiB. In version 1, some accept only 1 MiB. |
-//! | 3 | Bookies accept runs of entries. Clients of this release offer no older version. |
-//! | 4 | Bookies send receipts on add streams, and accept entries in parts. |
+//! The current version is 4. A release works with the one before it, so a program uses the features of a new version
+//! only with peers that support it ([`Peer::version`]). A field that a peer omits means "unknown", never "no". A client
+//! also refuses a server whose `Welcome` names a release before 0.1.8.
 //!
 //! # Closing
 //!
@@ -117,7 +111,7 @@
 //!
 //! | subject | limit |
 //! |---|---|
-//! | frame: kind and body | 16 MiB + 64 KiB; in the first release 2 MiB |
+//! | frame: kind and body | 16 MiB + 64 KiB |
 //! | each 16 KiB of a client's frame; of a longer message or a response ([`MinimumRate`]) | 10 s; 30 s |
 //! | waiting for the memory for a client's frame or message | 10 s |
 //! | silence within a server's frame | 10 s |
@@ -173,7 +167,7 @@ mod loopback;
 mod minimum_rate;
 mod names;
 mod net;
-mod pem_text;
+mod pem_file;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
@@ -213,7 +207,7 @@ pub use loopback::loopback_warning;
 pub use minimum_rate::MinimumRate;
 pub use names::{IdentityError, PeerName, Role, check_label, check_no_key};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
-pub use pem_text::normalise_pem;
+pub use pem_file::read_certificates;
 pub use rate_limiter::RateLimiter;
 pub use remote::{Remote, Target};
 pub use send_turns::SendTurns;

@@ -10,8 +10,9 @@ use std::{
 use crate::sync::{Mutex, MutexGuard};
 use crate::{
     CertificateState, IdentityError, PeerName, Role,
-    credentials::{Credentials, Part, VerifiedChain, read},
+    credentials::{Credentials, VerifiedChain},
     names::file_stem,
+    pem_file::{PemFile, read},
     validity::date,
 };
 
@@ -186,11 +187,11 @@ impl CredentialFiles {
     fn read_once(&self) -> Result<Credentials, IdentityError> {
         let Self { role, authority, certificate, key } = self;
         VerifiedChain::new(
-            Part { path: authority, bytes: &read(authority)? },
-            Part { path: certificate, bytes: &read(certificate)? },
+            PemFile { path: authority, bytes: &read(authority)? },
+            PemFile { path: certificate, bytes: &read(certificate)? },
             Some(*role),
         )?
-        .with_key(Part { path: key, bytes: &read(key)? })
+        .with_key(PemFile { path: key, bytes: &read(key)? })
     }
 
     /// Returns the versions of the CA certificate, the certificate and the key. A missing file has none.

@@ -9,7 +9,8 @@ use crate::{
     CertificateState, IdentityError, PeerName, Role,
     certificate_state::now_ms,
     chain::{Chain, of_intermediate},
-    credentials::{Part, VerifiedChain, file_name, read, read_certificates},
+    credentials::{VerifiedChain, file_name},
+    pem_file::{PemFile, read, read_certificates},
     validity::{common_name, parse},
 };
 
@@ -143,8 +144,8 @@ fn check_loadable(
     let authority_bytes = read(ca_path)?;
     let certificate_bytes = read(certificate_path)?;
     let chain = VerifiedChain::new(
-        Part { path: ca_path, bytes: &authority_bytes },
-        Part { path: certificate_path, bytes: &certificate_bytes },
+        PemFile { path: ca_path, bytes: &authority_bytes },
+        PemFile { path: certificate_path, bytes: &certificate_bytes },
         Some(role),
     )?;
 
@@ -153,7 +154,7 @@ fn check_loadable(
         return Ok(());
     }
     let key_bytes = read(&key_path)?;
-    chain.with_key(Part { path: &key_path, bytes: &key_bytes })?;
+    chain.with_key(PemFile { path: &key_path, bytes: &key_bytes })?;
     Ok(())
 }
 

@@ -19,17 +19,16 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::TokioExecutor;
-use inkfast_text::file::read_bytes;
-use inkfast_wire::normalise_pem;
+use inkfast_wire::read_certificates;
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{StallTimer, unless_stalled};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tokio::time::{Instant, timeout};
 
 use super::rejection::Rejection;
@@ -69,17 +68,11 @@ impl Https {
         let mut roots = RootCertStore::empty();
         match ca_file {
             Some(file) => {
-                let pem = normalise_pem(file.as_ref(), &read_bytes(file.as_ref())?);
-                let certificates: Result<Vec<_>, _> =
-                    CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-                roots.add_parsable_certificates(
-                    certificates.map_err(|_| "the file is not valid PEM")?,
-                );
+                for certificate in read_certificates(file.as_ref())? {
+                    roots.add(certificate)?;
+                }
             }
             None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-        }
-        if roots.is_empty() {
-            return Err("the file has no certificate in PEM format (BEGIN CERTIFICATE)".into());
         }
 
         let config = ClientConfig::builder_with_provider(Arc::new(inkfast_wire::crypto_provider()));
@@ -139,27 +132,49 @@ impl HttpService for Service {
         let (mut head, body) = response.map_err(failure)?.into_parts();
         let body = download(body).await?;
 
-        // Check that a listing is one: `object_store` would parse any other XML or HTML page as an empty listing.
-        let body_contains = |text: &str| body.windows(text.len()).any(|it| it == text.as_bytes());
-        let is_false_listing = is_listing && !body_contains("<ListBucketResult");
-        if !head.status.is_success() || is_false_listing {
-            let token = session_token.as_ref().and_then(|token| token.to_str().ok());
-            return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
+        let token = session_token.as_ref().and_then(|token| token.to_str().ok());
+        let rejection = || failure(Rejection::new(head.status.as_u16(), &body, token));
+        if !head.status.is_success() {
+            return Err(rejection());
         }
-
-        // Without a token, a listing can continue only after its last key, and only if the server supports that.
-        let has_continuation_token =
-            body_contains("<NextContinuationToken>") && !body_contains("<NextContinuationToken></");
-        let has_last_key = body_contains("<Contents>") || body_contains("<CommonPrefixes>");
-        let ignores_offset = has_offset && !body_contains("<StartAfter>");
-        let can_continue = has_continuation_token || (has_last_key && !ignores_offset);
-        if is_listing && body_contains("<IsTruncated>true") && !can_continue {
-            return Err(failure(Rejection::cut_short()));
+        if is_listing {
+            // `object_store` would parse any other XML or HTML page as an empty listing.
+            let ListingBody::ListBucketResult(listing) =
+                quick_xml::de::from_reader(&body[..]).map_err(|_| rejection())?;
+            if listing.is_truncated && !listing.can_continue(has_offset) {
+                return Err(failure(Rejection::cut_short()));
+            }
         }
 
         // Set the length, because the header is missing if a proxy has sent the body in chunks.
         head.headers.insert("content-length", body.len().into());
         Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+/// The body of a listing. The variant is the name of its root element.
+#[derive(Deserialize)]
+enum ListingBody {
+    ListBucketResult(Listing),
+}
+
+/// The elements of a listing that tell whether and how it continues.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Listing {
+    is_truncated: bool,
+    next_continuation_token: String,
+    start_after: Option<IgnoredAny>,
+    contents: Vec<IgnoredAny>,
+    common_prefixes: Vec<IgnoredAny>,
+}
+
+impl Listing {
+    /// Without a token, a listing can continue only after its last key, and only if the server supports that.
+    const fn can_continue(&self, has_offset: bool) -> bool {
+        let has_last_key = !self.contents.is_empty() || !self.common_prefixes.is_empty();
+        let ignores_offset = has_offset && self.start_after.is_none();
+        !self.next_continuation_token.is_empty() || (has_last_key && !ignores_offset)
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::Deserialize;
+
 use super::BucketError;
 
 const MESSAGE_CHARS_MAX: usize = 300;
@@ -27,26 +29,29 @@ pub(super) struct Rejection {
     message: String,
 }
 
+/// The XML body of an error. S3 has the code and the message at the top, and STS has them in an element `Error`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ErrorBody {
+    code: String,
+    message: String,
+    error: Option<Box<Self>>,
+}
+
 impl Rejection {
     /// Extracts the code and the message from an XML response, and redacts the session token in them.
     pub(super) fn new(status: u16, body: &[u8], token: Option<&str>) -> Self {
-        let body = String::from_utf8_lossy(body);
-        let text_of_element = |name: &str| {
-            let (_, rest) = body.split_once(&format!("<{name}>"))?;
-            let (text, _) = rest.split_once(&format!("</{name}>"))?;
-            let text = token.map_or_else(|| text.to_owned(), |token| text.replace(token, "..."));
-            let text = text
-                .replace("&quot;", "\"")
-                .replace("&apos;", "'")
-                .replace("&#39;", "'")
-                .replace("&#34;", "\"")
-                .replace(char::is_control, " ");
-            Some(text.chars().take(MESSAGE_CHARS_MAX).collect())
-        };
+        // A body that is not XML, such as the error page of a proxy, leaves only the status.
+        let mut body: ErrorBody = quick_xml::de::from_reader(body).unwrap_or_default();
+        if let Some(inner) = body.error.take() {
+            body = *inner;
+        }
 
-        let code = text_of_element("Code").unwrap_or_default();
-        let message = text_of_element("Message").unwrap_or_default();
-        Self { status, code, message }
+        let redact = |text: String| {
+            let text = token.map_or_else(|| text.clone(), |token| text.replace(token, "..."));
+            text.replace(char::is_control, " ").chars().take(MESSAGE_CHARS_MAX).collect()
+        };
+        Self { status, code: redact(body.code), message: redact(body.message) }
     }
 
     /// Returns the error for a listing that can be continued in no way.
@@ -164,12 +169,19 @@ mod tests {
             (503, "SlowDown", "reduce your rate", "Busy("),
         ] {
             let body = format!(
-                "<Code>{code}</Code><Message>{message} hidden</Message><Token>hidden</Token>"
+                "<Error><Code>{code}</Code><Message>{message} hidden</Message><Token>hidden</Token></Error>"
             );
             let error =
                 format!("{:?}", Rejection::new(status, body.as_bytes(), Some("hidden")).classify());
             assert!(error.contains(expected) && error.contains(message), "{error}");
             assert!(!error.contains("hidden") && !error.contains("AWS_ACCESS_KEY_ID"), "{error}");
         }
+    }
+
+    #[test]
+    fn the_error_of_sts_is_nested() {
+        let body = "<ErrorResponse><Error><Code>Denied</Code><Message>&quot;a&quot;</Message></Error></ErrorResponse>";
+        let Rejection { code, message, .. } = Rejection::new(403, body.as_bytes(), None);
+        assert_eq!([code, message], ["Denied", "\"a\""]);
     }
 }

@@ -39,9 +39,9 @@ pub(crate) enum CertsCommand {
     /// Signatures: Ed25519, ECDSA with SHA-256 or SHA-384, or RSA (PKCS #1 or PSS) with SHA-256, SHA-384 or SHA-512.
     /// PSS needs `rsa_pss_saltlen:digest`, and a key that is not restricted to PSS.
     ///
-    /// Key files: PKCS #8, PKCS #1 or SEC 1, as PEM or DER. Encrypted keys and PKCS #12 are not supported.
+    /// Key files: PKCS #8, PKCS #1 or SEC 1, as PEM. DER, encrypted keys and PKCS #12 are not supported.
     ///
-    /// PEM files may have indentation, byte order marks and any line ends, and may be joined without a line break.
+    /// PEM files are UTF-8, or UTF-16 with a byte order mark. A block that is incomplete or commented out is an error.
     /// Blocks such as TRUSTED CERTIFICATE are skipped with a warning.
     ///
     /// Names: exactly one DNS name NAME.ROLE.CLUSTER.inkfast, where ROLE is metastore, bookie, client or admin, and the

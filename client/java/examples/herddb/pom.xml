@@ -5,7 +5,7 @@
 
   <groupId>io.inkfast</groupId>
   <artifactId>inkfast-herddb-example</artifactId>
-  <version>0.1.8</version>
+  <version>0.2.0</version>
   <description>The SQL database HerdDB with its commit log on Inkfast.</description>
 
   <properties>

@@ -6,7 +6,7 @@ from ctypes import c_char_p, c_int32, c_int64, c_uint64, c_void_p
 from pathlib import Path
 from typing import Any, NoReturn
 
-VERSION = "0.1.8"
+VERSION = "0.2.0"
 
 _HANDLE = _NUMBER = c_uint64
 _BYTES = (c_char_p, c_uint64)

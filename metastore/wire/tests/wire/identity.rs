@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt};
 use inkfast_wire::{
     CertificateAuthority, Identity, IdentityError, PeerName, Role, StoredCertificate,
 };
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use tempfile::TempDir;
 
 use crate::support::Certs;
@@ -156,29 +156,25 @@ fn certificate_out_of_its_time_is_explained_by_dates() {
 }
 
 #[test]
-fn identity_is_made_from_pem_or_der_in_memory() {
+fn identity_is_made_from_pem_in_memory() {
     let certs = Certs::new("main");
     let files = ["ca.pem", "client.pem", "client.key"];
-    let pem = files.map(|file| fs::read(certs.dir.path().join(file)).unwrap());
-    let der = [
-        CertificateDer::from_pem_slice(&pem[0]).unwrap().to_vec(),
-        CertificateDer::from_pem_slice(&pem[1]).unwrap().to_vec(),
-        PrivateKeyDer::from_pem_slice(&pem[2]).unwrap().secret_der().to_vec(),
-    ];
-    for [authority, certificate, key] in [&pem, &der] {
-        let identity = Identity::from_bytes(authority, certificate, key).unwrap();
-        assert_eq!(identity.name().to_string(), "client.client.main.inkfast");
+    let [authority, certificate, key] =
+        &files.map(|file| fs::read(certs.dir.path().join(file)).unwrap());
+    let identity = Identity::from_bytes(authority, certificate, key).unwrap();
+    assert_eq!(identity.name().to_string(), "client.client.main.inkfast");
 
-        let mistakes: [([&[u8]; 3], &str); 4] = [
-            ([certificate, certificate, key], "check that the CA certificate belongs to"),
-            ([&[], certificate, key], "the CA certificate: no PEM"),
-            ([authority, key, key], "cannot use the certificate: "),
-            ([authority, certificate, b"no key"], "cannot use the key: "),
-        ];
-        for ([authority, certificate, key], expected) in mistakes {
-            let error = load_error(Identity::from_bytes(authority, certificate, key));
-            assert!(error.contains(expected), "{expected}: {error}");
-        }
+    let der = PrivateKeyDer::from_pem_slice(key).unwrap();
+    let mistakes: [([&[u8]; 3], &str); 5] = [
+        ([certificate, certificate, key], "check that the CA certificate belongs to"),
+        ([&[], certificate, key], "the CA certificate: no PEM"),
+        ([authority, key, key], "cannot use the certificate: "),
+        ([authority, certificate, b"no key"], "cannot use the key: "),
+        ([authority, certificate, der.secret_der()], "convert it from DER"),
+    ];
+    for ([authority, certificate, key], expected) in mistakes {
+        let error = load_error(Identity::from_bytes(authority, certificate, key));
+        assert!(error.contains(expected), "{expected}: {error}");
     }
 }
 

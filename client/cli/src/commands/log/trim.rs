@@ -57,12 +57,6 @@ struct Archived {
 }
 
 fn parse_before(text: &str) -> Result<Before, String> {
-    // For compatibility, `parse_time` reads `2026-12-30+08:00` as 08:00 in UTC. If midnight at that offset was meant, a
-    // trim would delete 16 hours too much.
-    if text.trim().find('+') == Some("2026-12-30".len()) {
-        return Err("an offset needs a time of day, as in '2026-12-30 00:00 +08:00'".to_owned());
-    }
-
     match text.parse() {
         Ok(position) => Ok(Before::Position(position)),
         Err(_) => parse_time(text)

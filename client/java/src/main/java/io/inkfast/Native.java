@@ -2,7 +2,7 @@ package io.inkfast;
 
 /** The functions and codes of {@code inkfast.h}. Call a function only while a {@link Binding} is reachable. */
 final class Native {
-    static final String VERSION = "0.1.8";
+    static final String VERSION = "0.2.0";
 
     static final int OK = 0;
     static final int FENCED = 1;
