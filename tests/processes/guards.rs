@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{Cli, Cluster, Process, Signal, lines};
+use crate::harness::{Cli, Cluster, Signal, lines};
 
 /// Returns a client of the cluster whose configuration has the key.
 fn guarded(cluster: &Cluster) -> Cli {
@@ -23,7 +23,6 @@ fn a_guarded_script_needs_yes_wherever_a_terminal_is_asked() {
         write.end_input();
         write.wait().expect_success();
     }
-    cli.run(&["metastore", "backup", "backup"]).expect_success();
 
     // A terminal is still asked.
     let (status, screen) = cli.run_at_terminal(&["ledger", "delete", &ledger]);
@@ -31,7 +30,6 @@ fn a_guarded_script_needs_yes_wherever_a_terminal_is_asked() {
 
     for command in [
         &["ledger", "delete", &ledger][..],
-        &["metastore", "restore", "backup", "--dir", "restored"],
         &["log", "retain", "orders", "--bytes", "1B"],
         &["log", "seal", "orders"],
         &["log", "delete", "orders"],
@@ -66,17 +64,6 @@ fn the_key_is_found_in_a_configuration_that_can_be_read_only_once() {
     let refusal = delete("guarded.toml");
     assert!(refusal.stderr.contains("so pass --yes"), "{refusal}");
     delete("client.toml").expect_success();
-}
-
-#[test]
-fn a_restore_without_bookies_needs_no_valid_configuration() {
-    let cluster = Cluster::start(1);
-    cluster.cli.run(&["metastore", "backup", "backup"]).expect_success();
-    let missing = cluster.home().join("missing.toml");
-    let restore = ["metastore", "restore", "backup", "--dir", "restored"];
-    let outcome = Process::start(cluster.home(), Some(&missing), &restore).wait();
-    assert!(outcome.stderr.contains("missing.toml"), "{outcome}");
-    outcome.expect_success();
 }
 
 #[test]

@@ -8,13 +8,14 @@
 //! * [`LedgerLoad`] and [`LedgerTail`] write and follow a ledger while a test injects faults;
 //!   [`LedgerCreations`] and [`Counters`] do the same for a metastore.
 //! * [`Library`] is the client library in the test's own process.
-//! * [`UdpProxy`] partitions the network between the processes.
 
 use std::env;
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub(crate) use cli::{Cli, assert_fenced, assert_keeps_confirmed, last_entry, lines, write_config};
+pub(crate) use cli::{
+    Cli, assert_fenced, assert_keeps_confirmed, last_entry, lines, recover_alone, write_config,
+};
 pub(crate) use cluster::{Cluster, STRIPED, UNSTRIPED};
 pub(crate) use daemon::{Daemon, StartingDaemon, create_certs, reserve_address, run_server};
 pub(crate) use ledger_load::{LedgerLoad, LedgerTail};
@@ -23,7 +24,6 @@ pub(crate) use metastore_cluster::{Member, MetastoreCluster};
 pub(crate) use metastore_load::{Counters, LedgerCreations, assert_ledgers_exist};
 pub(crate) use metastore_status::MetastoreStatus;
 pub(crate) use process::{Outcome, OutputEvent, Process, Signal};
-pub(crate) use proxy::{Direction, UdpProxy};
 pub(crate) use random::{Random, seed};
 pub(crate) use reverse_proxy::ReverseProxy;
 
@@ -36,7 +36,6 @@ mod metastore_cluster;
 mod metastore_load;
 mod metastore_status;
 mod process;
-mod proxy;
 mod random;
 mod reverse_proxy;
 

@@ -52,8 +52,6 @@ fn every_command_has_help() {
         "metastore remove-member",
         "metastore transfer-leader",
         "metastore backup",
-        "metastore restore",
-        "metastore rebuild",
         "doctor",
         "doctor bookie",
         "bench",

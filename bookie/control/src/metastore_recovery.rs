@@ -37,10 +37,12 @@
 //! - Trimmed or deleted records are back, unless a bookie has already deleted them. The deletion is then completed.
 //! - If a takeover has replaced an empty segment, and a bookie has already deleted that segment, the log gets a gap
 //!   unless the new segment has an entry. A bookie waits for its mirror before it deletes, but for 30 s at most.
-//! - A segment that a writer before 0.1.3 has started becomes a ledger without a log. The logs that it may belong to
-//!   get a gap.
-//! - A new ledger cannot be rebuilt if bookies of 0.1.3 or earlier have replaced all its replicas. Its log gets a gap.
+//! - A segment that was stored before 0.1.3 has no label, and becomes a ledger without a log. The logs that it may
+//!   belong to get a gap.
+//! - A ledger cannot be rebuilt if all its replicas were copied before 0.1.4, without its label. Its log gets a gap.
 //! - Without any mirror, a log whose records were all trimmed is lost, or continues after a gap.
+//!
+//! If no bookie responds, and the operator accepts a loss, the backup is restored [alone](Recovery::BackupAlone).
 //!
 //! Segments that belong to no log become ledgers in the namespace `lost+found`. `sources` describes the recovery after
 //! a rollback of the metastore, and the limits of its detection.
@@ -50,7 +52,7 @@ use std::collections::BTreeMap;
 use futures::future::{BoxFuture, FutureExt};
 use inkfast::Error;
 use inkfast_catalog::mirror::Snapshot;
-use inkfast_wire::Endpoint;
+use inkfast_wire::{Endpoint, Role};
 
 use decide::{Step, decide};
 use facts::Need;
@@ -95,7 +97,38 @@ pub struct Request {
     pub accepts_loss: bool,
 }
 
-/// A recovery that is ready to be written.
+/// How the metastore is recovered.
+pub enum Recovery {
+    /// The bookies have taken part.
+    WithBookies(Box<Prepared>),
+    /// No bookie has responded, and the operator has accepted a loss. The caller restores the backup as it is.
+    BackupAlone {
+        /// The revision of the backup.
+        revision: u64,
+        /// Why each bookie that was asked has failed, by its address.
+        failures: BTreeMap<String, String>,
+    },
+}
+
+impl Recovery {
+    /// Returns the revision of the mirror or the backup that the recovery starts from.
+    pub fn source_revision(&self) -> u64 {
+        match self {
+            Self::WithBookies(prepared) => prepared.source_revision,
+            Self::BackupAlone { revision, .. } => *revision,
+        }
+    }
+
+    /// Returns the plan, unless the backup is to be restored alone.
+    pub fn with_bookies(self) -> Option<Prepared> {
+        match self {
+            Self::WithBookies(prepared) => Some(*prepared),
+            Self::BackupAlone { .. } => None,
+        }
+    }
+}
+
+/// A recovery with the bookies that is ready to be written.
 pub struct Prepared {
     /// The catalog of the new metastore.
     pub plan: Plan,
@@ -109,17 +142,23 @@ pub struct Prepared {
     pub has_foreign_source: bool,
     /// Why each bookie that was asked and has not responded has failed, by its address.
     pub failures: BTreeMap<String, String>,
-    /// Whether all bookies can fence writers and list entries for this certificate: it is an admin's.
-    pub is_exact: bool,
 }
 
-/// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
-pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Prepared, Error>> {
+/// Asks the bookies for everything that they know. Fails if one still reaches a metastore. Also fails if none responds,
+/// unless the request has a backup and accepts a loss.
+pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Recovery, Error>> {
     run(endpoint, request).boxed()
 }
 
 /// Gathers each fact that `decide` asks for until it returns a plan. Then completes and checks that plan.
-async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
+async fn run(endpoint: &Endpoint, request: Request) -> Result<Recovery, Error> {
+    // The bookies would refuse any other certificate, and so seem not to respond.
+    if endpoint.name().role != Role::Admin {
+        let why =
+            format!("{} is not an admin: recover the metastore with admin.pem", endpoint.name());
+        return Err(Error::PermissionDenied(why));
+    }
+
     let mut gatherer = Gatherer::default();
     // The ledgers that each bookie stores. This is not in `gatherer.facts`, because `decide` consumes it.
     let mut inventory = None;
@@ -132,7 +171,8 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
             Step::Gather(Need::Inventory { bookies, fence_below }) => {
                 inventory = Some(gatherer.list(&bookies, fence_below).await);
             }
-            Step::Done(prepared) => break *prepared,
+            Step::Done(Recovery::WithBookies(prepared)) => break prepared,
+            Step::Done(backup_alone @ Recovery::BackupAlone { .. }) => return Ok(backup_alone),
         }
     };
 
@@ -140,5 +180,5 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     prepared.plan.check_segments()?;
     // This does nothing in a dry run, or if the plan risks a loss that the operator has not accepted.
     prepared.plan.permit_writing(&request, prepared.first_number);
-    Ok(prepared)
+    Ok(Recovery::WithBookies(prepared))
 }

@@ -77,6 +77,9 @@ fn for_misplaced_command(typed: &str, usage: &str) -> Option<String> {
              decommission` if it will not return"
                 .to_owned(),
         ),
+        (Some("metastore"), "restore" | "rebuild") => Some(
+            "use `inkfast metastore recover`, with --accept-loss if no bookie is left".to_owned(),
+        ),
         (None, "cluster") => Some("use `inkfast start cluster`".to_owned()),
         (Some(daemon @ ("bookie" | "metastore")), "start" | "run") => Some(advise_start(daemon)),
         _ => None,

@@ -188,6 +188,17 @@ pub(crate) fn write_config(
     config
 }
 
+/// Recovers the metastore from a backup alone, into `dir`. The command gets the certificates of another CA, so that no
+/// bookie responds to it even if one runs.
+pub(crate) fn recover_alone(home: &Path, backup: &str, dir: &str) -> Outcome {
+    if !home.join("other-certs").exists() {
+        super::create_certs(home, "other-certs");
+    }
+    let (nowhere, _reservation) = super::reserve_address();
+    let cli = Cli::new(home, write_config(home, "other.toml", &[nowhere], "other-certs"));
+    cli.run(&["metastore", "recover", backup, "--dir", dir, "--accept-loss"])
+}
+
 /// Returns the lines `line N` with these numbers, the input of most tests.
 pub(crate) fn lines(numbers: Range<u64>) -> Vec<u8> {
     let mut lines = String::new();

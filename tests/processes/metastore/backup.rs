@@ -11,7 +11,8 @@ use inkfast_catalog::Catalog;
 
 use crate::harness::{
     Cli, Cluster, Counters, Daemon, LedgerCreations, MetastoreCluster, Outcome, Process, STRIPED,
-    Signal, UNSTRIPED, assert_keeps_confirmed, assert_ledgers_exist, last_entry, lines, wait_until,
+    Signal, UNSTRIPED, assert_keeps_confirmed, assert_ledgers_exist, last_entry, lines,
+    recover_alone, wait_until,
 };
 
 /// A restore raises all counters by this number, so that no id is used again.
@@ -23,7 +24,7 @@ fn run_offline(cluster: &MetastoreCluster, args: &[&str]) -> Outcome {
 
 /// Restores a backup and starts it in place of the first member.
 fn restore(cluster: &mut MetastoreCluster, file: &str) {
-    run_offline(cluster, &["restore", file, "--dir", "restored"]).expect_success();
+    recover_alone(cluster.home(), file, "restored").expect_success();
     cluster.members[0].use_dir("restored");
     cluster.members[0].start(&[]);
     cluster.wait_healthy(&[0]);
@@ -320,20 +321,20 @@ fn a_restore_overwrites_nothing() {
     fs::write(home.join("other/file"), "not a backup").unwrap();
     for dir in ["metastore-0", "bookie-0", "other"] {
         let before = contents(&home.join(dir));
-        let error = run_offline(&cluster, &["restore", "backup", "--dir", dir]).expect_failure(1);
+        let error = recover_alone(cluster.home(), "backup", dir).expect_failure(1);
         assert!(error.contains(dir), "{error}");
         assert!(contents(&home.join(dir)) == before, "{dir} was changed");
     }
     // The target must be a directory.
-    run_offline(&cluster, &["restore", "backup", "--dir", "backup"]).expect_failure(1);
+    recover_alone(cluster.home(), "backup", "backup").expect_failure(1);
     cluster.members[0].restart();
     assert!(cluster.cli.read(&ledger) == lines(0..10), "the content differs");
-    run_offline(&cluster, &["restore", "backup", "--dir", "metastore-0"]).expect_failure(1);
+    recover_alone(cluster.home(), "backup", "metastore-0").expect_failure(1);
     cluster.members[0].process().assert_running();
 
     fs::create_dir(home.join("empty")).unwrap();
-    run_offline(&cluster, &["restore", "backup", "--dir", "empty"]).expect_success();
-    run_offline(&cluster, &["restore", "backup", "--dir", "empty"]).expect_failure(1);
+    recover_alone(cluster.home(), "backup", "empty").expect_success();
+    recover_alone(cluster.home(), "backup", "empty").expect_failure(1);
 }
 
 #[test]
@@ -345,8 +346,7 @@ fn a_damaged_backup_is_rejected() {
     let bytes = good.len();
     let assert_rejected = |damage: &str, bad: &[u8]| {
         fs::write(cluster.home().join("damaged"), bad).unwrap();
-        let error =
-            run_offline(&cluster, &["restore", "damaged", "--dir", "restored"]).expect_failure(1);
+        let error = recover_alone(cluster.home(), "damaged", "restored").expect_failure(1);
         assert!(error.contains("the backup damaged cannot be used"), "{damage}: {error}");
         let mut left = contents(&cluster.home().join("restored"));
         // The lock file stays.
@@ -388,7 +388,7 @@ fn a_failed_backup_leaves_no_file() {
     cluster.members[0].kill();
     cluster.cli.run(&["metastore", "backup", "backup"]).expect_failure(1);
     assert!(!home.join("backup").exists(), "the failed backup left a file");
-    let error = run_offline(&cluster, &["restore", "no-such-file", "--dir", "restored"]);
+    let error = recover_alone(cluster.home(), "no-such-file", "restored");
     assert!(error.stderr.contains("no-such-file") && error.status != Some(0), "{error}");
 }
 
@@ -430,7 +430,7 @@ fn a_lost_metastore_is_rebuilt_from_the_bookies() {
     cluster.metastore.kill();
     fs::remove_dir_all(cluster.home().join("metastore")).unwrap();
     let addresses: Vec<_> = cluster.bookies.iter().map(|it| it.address.to_string()).collect();
-    let rebuild = ["metastore", "rebuild", "--dir", "metastore", "--bookies", &addresses.join(",")];
+    let rebuild = ["metastore", "recover", "--dir", "metastore", "--bookies", &addresses.join(",")];
     let output = String::from_utf8(cluster.cli.run(&rebuild).expect_success()).unwrap();
     assert!(output.contains("with 3 ledgers"), "{output}");
     cluster.metastore.restart();

@@ -11,7 +11,7 @@ use crate::harness::{Cli, Member, MetastoreCluster, Process, create_certs, write
 fn invalid_arguments_have_exit_status_2() {
     let home = TempDir::new().unwrap();
     create_certs(home.path(), "certs");
-    let unreachable = Member::new(home.path(), 0, None);
+    let unreachable = Member::new(home.path(), 0);
     let config = write_config(home.path(), "client.toml", &[unreachable.address], "certs");
     let cli = Cli::new(home.path(), config);
     for invalid in [
@@ -29,8 +29,8 @@ fn invalid_arguments_have_exit_status_2() {
         "metastore transfer-leader",
         "metastore transfer-leader nonsense",
         "metastore backup",
-        "metastore restore",
-        "metastore restore backup",
+        "metastore recover",
+        "metastore recover backup",
         "start metastore --dir m --certs certs --listen 127.0.0.1:0 --join",
         "start metastore --dir m --certs certs --listen 127.0.0.1:0 --join nonsense",
         "start metastore --dir m --certs certs --listen 127.0.0.1:0 --join ,",
@@ -50,7 +50,7 @@ fn invalid_arguments_have_exit_status_2() {
 fn an_unreachable_metastore_is_reported() {
     let home = TempDir::new().unwrap();
     create_certs(home.path(), "certs");
-    let unreachable = Member::new(home.path(), 0, None);
+    let unreachable = Member::new(home.path(), 0);
     let config = write_config(home.path(), "client.toml", &[unreachable.address], "certs");
     let cli = Cli::new(home.path(), config);
     let address = unreachable.address.to_string();

@@ -41,8 +41,7 @@ fn a_backup_replaces_an_earlier_one_also_after_a_restore() {
     // The restored member has a shorter Raft log than the second backup.
     cluster.metastore.kill();
     fs::remove_dir_all(cluster.home().join("metastore")).unwrap();
-    let restore = ["metastore", "restore", "first", "--dir", "metastore"];
-    Process::start(cluster.home(), None, &restore).wait().expect_success();
+    crate::harness::recover_alone(cluster.home(), "first", "metastore").expect_success();
     cluster.metastore.restart();
     assert!(back_up(&cluster, "nightly") != second, "the file was not replaced");
     let files = fs::read_dir(cluster.home()).unwrap().map(|entry| entry.unwrap().path());

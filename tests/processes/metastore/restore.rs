@@ -3,7 +3,7 @@
 use std::fs;
 use std::ops::Range;
 
-use crate::harness::{Cluster, Daemon, Outcome, Process, lines, wait_until};
+use crate::harness::{Cluster, Daemon, Outcome, lines, recover_alone, wait_until};
 use crate::monitoring::{get, restart_with_http};
 
 fn write(cluster: &Cluster, log: &str, numbers: Range<u64>) {
@@ -36,11 +36,11 @@ fn lose_metastore(cluster: &mut Cluster) {
     fs::remove_dir_all(cluster.home().join("metastore")).unwrap();
 }
 
-/// Runs `restore` or `rebuild` with the addresses of all bookies.
+/// Runs `recover` with the addresses of all bookies.
 fn restore(cluster: &Cluster, args: &[&str]) -> Outcome {
     let addresses: Vec<_> = cluster.bookies.iter().map(|it| it.address.to_string()).collect();
     let options = ["--dir", "metastore", "--bookies", &addresses.join(",")];
-    cluster.cli.run(&[&["metastore"], args, &options].concat())
+    cluster.cli.run(&[&["metastore", "recover"], args, &options].concat())
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
     run(&cluster, &["log", "trim", "trimmed", "--before", "10"]);
     run(&cluster, &["access", "block", "intruder"]);
     await_mirror(&cluster, "intruder");
-    let dry_run = restore(&cluster, &["rebuild", "--dry-run"]).expect_success();
+    let dry_run = restore(&cluster, &["--dry-run"]).expect_success();
     let dry_run = String::from_utf8(dry_run).unwrap();
     assert!(dry_run.contains("ACL of client intruder") && !dry_run.contains("paused"), "{dry_run}");
     assert!(
@@ -66,8 +66,7 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
     lose_metastore(&mut cluster);
     cluster.bookies[0].kill();
 
-    let report =
-        String::from_utf8(restore(&cluster, &["restore", "backup"]).expect_success()).unwrap();
+    let report = String::from_utf8(restore(&cluster, &["backup"]).expect_success()).unwrap();
     assert!(report.contains("ACL of client intruder") && !report.contains("gap"), "{report}");
     assert!(report.contains("retention is paused"), "{report}");
     cluster.metastore.restart();
@@ -96,7 +95,7 @@ fn logs_come_back_without_a_mirror_from_bookies_that_have_restarted() {
         let _ = fs::remove_file(cluster.bookie_dir(bookie).join(".mirror"));
     }
     let starting: Vec<_> = cluster.bookies.iter_mut().map(Daemon::respawn).collect();
-    let report = String::from_utf8(restore(&cluster, &["rebuild"]).expect_success()).unwrap();
+    let report = String::from_utf8(restore(&cluster, &[]).expect_success()).unwrap();
     assert!(report.contains("access rules, policies and cursors are unknown"), "{report}");
     assert!(report.contains("did not know (1): orders"), "{report}");
     cluster.metastore.restart();
@@ -110,14 +109,14 @@ fn a_restore_is_refused_while_the_metastore_runs_or_too_many_bookies_are_down() 
     let mut cluster = Cluster::start(3);
     write(&cluster, "orders", 0..10);
     let first = cluster.bookies[0].address.to_string();
-    let beside = ["metastore", "rebuild", "--dir", "other", "--bookies", &first];
+    let beside = ["metastore", "recover", "--dir", "other", "--bookies", &first];
     let refusal = cluster.cli.run(&beside).stderr;
     assert!(refusal.contains("still reaches a metastore"), "{refusal}");
     lose_metastore(&mut cluster);
     cluster.bookies[1..].iter_mut().for_each(Daemon::kill);
-    let refusal = restore(&cluster, &["rebuild"]).expect_failure(1);
+    let refusal = restore(&cluster, &[]).expect_failure(1);
     assert!(refusal.contains("2 bookies may have the only replicas"), "{refusal}");
-    let report = restore(&cluster, &["rebuild", "--accept-loss"]).expect_success();
+    let report = restore(&cluster, &["--accept-loss"]).expect_success();
     assert!(String::from_utf8(report).unwrap().contains("possible gap (1): orders"));
 }
 
@@ -133,7 +132,7 @@ fn the_operator_and_the_readers_learn_of_every_ledger_that_may_lose_entries() {
     lose_metastore(&mut cluster);
     cluster.bookies[0].kill();
     cluster.bookies[2].kill();
-    let report = restore(&cluster, &["rebuild", "--accept-loss"]).expect_success();
+    let report = restore(&cluster, &["--accept-loss"]).expect_success();
     let report = String::from_utf8(report).unwrap();
     let list = format!("may lose confirmed entries (21): {}\n", ids.join(", "));
     assert!(report.contains(&list), "{report}");
@@ -153,9 +152,9 @@ fn bookies_refuse_the_directory_of_an_earlier_restore() {
     write(&cluster, "orders", 0..10);
     await_mirror(&cluster, "logs/orders:");
     lose_metastore(&mut cluster);
-    restore(&cluster, &["rebuild"]).expect_success();
+    restore(&cluster, &[]).expect_success();
     let bookies: Vec<_> = cluster.bookies.iter().map(|it| it.address.to_string()).collect();
-    run(&cluster, &["metastore", "rebuild", "--dir", "later", "--bookies", &bookies.join(",")]);
+    run(&cluster, &["metastore", "recover", "--dir", "later", "--bookies", &bookies.join(",")]);
     cluster.metastore.restart();
     cluster.bookies[0].process().wait_for_log("data from before a restore");
     wait_until("the status names the cause", || {
@@ -174,8 +173,7 @@ fn a_restore_from_a_backup_alone_can_be_undone_for_the_logs_that_were_not_taken_
     ["orders", "taken", "new"].into_iter().for_each(|log| write(&cluster, log, 10..20));
     await_mirror(&cluster, "logs/new:");
     lose_metastore(&mut cluster);
-    let args = ["metastore", "restore", "backup", "--dir", "metastore"];
-    Process::start(cluster.home(), None, &args).wait().expect_success();
+    recover_alone(cluster.home(), "backup", "metastore").expect_success();
     cluster.metastore.restart();
     let lost = cluster.cli.run(&["log", "read", "orders"]).expect_failure(1);
     assert!(lost.contains("may have lost records starting at position 10"), "{lost}");
@@ -203,6 +201,26 @@ fn a_restore_from_a_backup_alone_can_be_undone_for_the_logs_that_were_not_taken_
     assert_log(&cluster, "new", 10..20);
     let taken = ["log", "read", "taken", "--from", "4294967306"];
     assert_eq!(run(&cluster, &taken).into_bytes(), lines(20..30));
+}
+
+#[test]
+fn a_members_directory_is_opened_without_bookies_only_if_the_loss_is_accepted() {
+    let mut cluster = Cluster::start(1);
+    run(&cluster, &["access", "block", "intruder"]);
+    cluster.bookies[0].kill();
+    cluster.metastore.kill();
+    fs::rename(cluster.home().join("metastore"), cluster.home().join("old")).unwrap();
+    let refusal = restore(&cluster, &["old"]).expect_failure(1);
+    assert!(
+        refusal.contains("no bookie responds") && refusal.contains("--accept-loss"),
+        "{refusal}"
+    );
+
+    let recovered = restore(&cluster, &["old", "--accept-loss"]);
+    assert!(recovered.stderr.contains("all changes after the backup are lost"), "{recovered}");
+    recovered.expect_success();
+    cluster.metastore.restart();
+    assert!(run(&cluster, &["access", "list"]).contains("intruder"));
 }
 
 #[test]
@@ -273,5 +291,5 @@ fn a_member_writes_backups_on_a_schedule_and_keeps_the_last_ones() {
     lose_metastore(&mut cluster);
     assert!((2..=3).contains(&backups().len()) && dir.join("manual.backup").exists());
     let newest = format!("backups/{}", backups().into_iter().max().unwrap());
-    restore(&cluster, &["restore", &newest]).expect_success();
+    restore(&cluster, &[&newest]).expect_success();
 }

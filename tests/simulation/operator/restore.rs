@@ -202,7 +202,7 @@ async fn restore(operator: &Operator, told: &Told, backup: Snapshot, stalls_jour
             sleep(STALL_TIME * u32::from(stalls_journals)).await;
             slow_down(None).await;
         });
-        match prepared {
+        match prepared.map(|recovery| recovery.with_bookies().expect("no loss was accepted")) {
             Ok(found) if !found.plan.report().risks_loss() => {
                 break (found, endpoint.cluster().unwrap());
             }

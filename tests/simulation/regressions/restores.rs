@@ -9,7 +9,7 @@ use inkfast::ledger::LedgerMetadata;
 use inkfast::{Error, Log};
 use inkfast_archive::internal::UsedIds;
 use inkfast_catalog::CatalogError;
-use inkfast_control::metastore_recovery::{Plan, Prepared, Request, prepare};
+use inkfast_control::metastore_recovery::{Plan, Prepared, Recovery, Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
@@ -220,13 +220,22 @@ pub(super) fn survey_with(
     scenario: &mut Scenario,
     request: Request,
 ) -> Result<(Uuid, Prepared), Error> {
+    let (cluster, recovery) = decide(scenario, request)?;
+    Ok((cluster.unwrap(), recovery.with_bookies().expect("no bookie has taken part")))
+}
+
+/// Returns how the metastore is to be recovered, and the cluster's id if a bookie has responded.
+pub(super) fn decide(
+    scenario: &mut Scenario,
+    request: Request,
+) -> Result<(Option<Uuid>, Recovery), Error> {
     let operator = scenario.cluster.shape.operator();
     let config = scenario.cluster.configs(operator).admin;
     let surveyed = scenario.begin(operator, async move {
         let endpoint =
             Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
         let found = prepare(&endpoint, request).await?;
-        Ok((endpoint.cluster().unwrap(), found))
+        Ok((endpoint.cluster(), found))
     });
     scenario.finish(surveyed)
 }

@@ -225,6 +225,7 @@ fn a_recovery_of_the_metastore_repeats_requests_whose_connection_is_lost() {
         scenario.cut(operator, 1, true);
         scenario.run_for(8);
         scenario.cut(operator, 1, false);
-        assert!(!scenario.finish(prepared).unwrap().plan.report().risks_loss());
+        let prepared = scenario.finish(prepared).unwrap().with_bookies().unwrap();
+        assert!(!prepared.plan.report().risks_loss());
     });
 }

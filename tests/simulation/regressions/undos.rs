@@ -7,7 +7,7 @@ use inkfast::ledger::{BookieId, LedgerMetadata};
 use inkfast::{LogOptions, Replication};
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
-use inkfast_control::metastore_recovery::Request;
+use inkfast_control::metastore_recovery::{Recovery, Request};
 use inkfast_control::planner::Planner;
 use inkfast_disk::Disk;
 use inkfast_metastore_server::first_number;
@@ -15,12 +15,42 @@ use uuid::Uuid;
 
 use super::placement;
 use super::restores::{
-    LOG, STEP_SECONDS, call, leap_beyond, lose_metastore_and_survey, read, restore, survey_with,
+    LOG, STEP_SECONDS, call, decide, leap_beyond, lose_metastore_and_survey, read, restore,
+    survey_with,
 };
 use crate::operator::restore::back_up;
 use crate::process::simulate;
 use crate::scenario::Scenario;
 use crate::workloads::metastore::connect;
+
+#[test]
+fn a_backup_is_restored_alone_only_if_no_bookie_responds_and_the_loss_is_accepted() {
+    let test = "regressions::undos::a_backup_is_restored_alone_only_if_no_bookie_responds_and_the_loss_is_accepted";
+    simulate(test, || {
+        let (mut scenario, client, _) = placement::start(&[(None, None); 1]);
+        write_with(&mut scenario, client, [1, 1, 1], &["one"]);
+        let backup = take_backup(&mut scenario, client);
+        scenario.cluster.destroy_metastore();
+        scenario.cluster.stop(1);
+        scenario.cluster.mask(1);
+        scenario.run_for(STEP_SECONDS);
+
+        let request = Request { backup, ..Request::default() };
+        let refusal = decide(&mut scenario, request.clone()).err().unwrap().to_string();
+        assert!(refusal.contains("no bookie responds"), "{refusal}");
+        let accepted = Request { accepts_loss: true, ..request };
+        let (_, recovery) = decide(&mut scenario, accepted.clone()).unwrap();
+        assert!(matches!(recovery, Recovery::BackupAlone { .. }));
+        let bookies = vec![scenario.cluster.address(1)];
+        let without_backup = Request { bookies, accepts_loss: true, ..Request::default() };
+        assert!(decide(&mut scenario, without_backup).is_err());
+
+        scenario.cluster.unmask(1);
+        scenario.run_for(STEP_SECONDS);
+        let (_, recovery) = decide(&mut scenario, accepted).unwrap();
+        assert!(matches!(recovery, Recovery::WithBookies(_)));
+    });
+}
 
 /// Two bookies swap their places and get new disks after a restore from a backup alone, so that
 /// each still has entries of the ledger.

@@ -15,7 +15,7 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::messages::{
     Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey, SurveyResult, kind,
 };
-use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId};
 use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};
 use prost::Message;
 use tokio::time::{Instant, timeout};
@@ -63,22 +63,10 @@ impl Connection {
     }
 
     /// Asks the bookie for its state. If `fence_below` is set, the bookie also fences the writers of all ledgers with a
-    /// lower id. Returns `None` if this process is not an admin.
-    pub(super) async fn survey(
-        &self,
-        fence_below: Option<u64>,
-    ) -> Result<Option<SurveyResult>, Error> {
+    /// lower id.
+    pub(super) async fn survey(&self, fence_below: Option<u64>) -> Result<SurveyResult, Error> {
         let request = Frame::message(kind::SURVEY, &Survey { fence_below });
-        let response = self.response_to(&request).await?;
-        // A bookie refuses the survey of anyone but an admin as a bad request.
-        let is_denied =
-            response.kind == kind::REFUSED && matches!(refusal(&response), Refusal::BadRequest(_));
-        if is_denied {
-            return Ok(None);
-        }
-
-        let survey = self.decode(&response, kind::SURVEY_RESULT)?;
-        Ok(Some(survey))
+        self.request(request, kind::SURVEY_RESULT).await
     }
 
     /// Reads the bookie's current mirror, or one that it has set aside when an older backup was restored. Fails if the

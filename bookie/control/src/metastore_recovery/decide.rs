@@ -24,14 +24,14 @@ use super::plan::Plan;
 use super::sources::Sources;
 use super::standing::Bookies;
 use super::undo::Undo;
-use super::{Prepared, Request};
+use super::{Prepared, Recovery, Request};
 
 /// What a recovery does next.
 pub(super) enum Step {
     /// Fetch another fact, and decide again.
     Gather(Need),
     /// The decision is final. The plan of a dry run, or one with an unaccepted risk of loss, serves only as a report.
-    Done(Box<Prepared>),
+    Done(Recovery),
 }
 
 /// Returns the next step, or a refusal. The caller repeats the call with each fact that a step has asked for.
@@ -50,7 +50,15 @@ pub(super) fn decide(
         Ok(sources) => sources,
         Err(need) => return Ok(Step::Gather(need)),
     };
-    check_a_bookie_responds(facts, inventory.as_ref())?;
+    if facts.responses.is_empty() {
+        return decide_without_bookies(request, facts).map(Step::Done);
+    }
+    if inventory.as_ref().is_some_and(|inventory| inventory.bookies().count() == 0) {
+        return Err(Error::NotEnoughBookies(format!(
+            "all bookies have failed while they listed their ledgers ({}): repeat the command",
+            describe_failures(facts)
+        )));
+    }
     if !request.is_dry_run {
         check_no_metastore_runs(facts)?;
     }
@@ -114,42 +122,41 @@ fn decide_from_inventory(
         return Ok(Step::Gather(Need::Inventory { bookies, fence_below: needed_fence }));
     }
 
-    Ok(Step::Done(Box::new(Prepared {
+    Ok(Step::Done(Recovery::WithBookies(Box::new(Prepared {
         plan,
         first_number,
         mirror: sources.mirror_bookie.map(|bookie| bookie.address.clone()),
         source_revision: sources.catalog.revision,
         has_foreign_source: has_foreign_source(request, sources),
         failures: facts.failures.clone(),
-        is_exact: facts.is_admin(),
-    })))
+    }))))
 }
 
-/// Refuses a recovery if no bookie has responded, or if all have failed during the inventory.
-fn check_a_bookie_responds(
-    facts: &Facts,
-    inventory: Option<&ClusterInventory>,
-) -> Result<(), Error> {
-    let responding_count = match inventory {
-        Some(inventory) => inventory.bookies().count(),
-        None => facts.responses.len(),
-    };
-    if responding_count > 0 {
-        return Ok(());
+/// Decides a recovery in which no bookie has responded. Silence does not show that the bookies are lost, and only they
+/// know what has happened since the backup. So the backup is restored alone only if the operator accepts a loss.
+fn decide_without_bookies(request: &Request, facts: &Facts) -> Result<Recovery, Error> {
+    let has_backup = request.backup.revision > 0;
+    if has_backup && request.accepts_loss {
+        let failures = facts.failures.clone();
+        return Ok(Recovery::BackupAlone { revision: request.backup.revision, failures });
     }
 
     // With neither a response nor a failure, no bookie was asked.
-    if facts.failures.is_empty() {
-        let message = "no source has the address of a bookie: pass --bookies";
-        return Err(Error::NotEnoughBookies(message.to_owned()));
-    }
+    let problem = if facts.failures.is_empty() {
+        "no source has the address of a bookie: pass --bookies".to_owned()
+    } else {
+        format!("no bookie responds ({}): start them", describe_failures(facts))
+    };
+    Err(Error::NotEnoughBookies(format!(
+        "{problem}; if all bookies are lost, only `inkfast archive restore --all` can bring logs back, into a new \
+         cluster; to get just the metadata of a backup, pass that backup and --accept-loss"
+    )))
+}
+
+fn describe_failures(facts: &Facts) -> String {
     let failures: Vec<_> =
         facts.failures.iter().map(|(address, error)| format!("{address}: {error}")).collect();
-    Err(Error::NotEnoughBookies(format!(
-        "no bookie responds ({}); if all bookies are lost, only `inkfast archive restore --all` can bring logs back, \
-         into a new cluster; otherwise start them",
-        failures.join("; ")
-    )))
+    failures.join("; ")
 }
 
 /// Refuses a recovery while any bookie still reaches a metastore.

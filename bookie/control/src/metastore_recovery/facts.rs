@@ -51,9 +51,6 @@ pub(super) struct Peer {
 #[derive(Debug)]
 pub(super) struct Response {
     pub(super) peer: Peer,
-    /// Whether the bookie accepts us as an admin, and so fences writers and lists entries for us. If not, `survey` is
-    /// empty, open ledgers are left for clients to recover, and every log gets a gap.
-    pub(super) is_admin: bool,
     pub(super) survey: SurveyResult,
     /// The mirrors that were read so far.
     pub(super) mirrors: BTreeMap<WhichMirror, Snapshot>,
@@ -128,11 +125,6 @@ impl Facts {
     pub(super) fn silent_given_addresses(&self) -> BTreeSet<String> {
         let given = self.silent.iter().filter(|target| target.id.is_none());
         given.flat_map(|target| target.addresses.clone()).collect()
-    }
-
-    /// Returns whether all responding bookies accept us as an admin. Only then can we fence writers and close ledgers.
-    pub(super) fn is_admin(&self) -> bool {
-        self.responses.values().all(|response| response.is_admin)
     }
 
     /// Returns whether a bookie has a mirror, which knows where the replicas are.

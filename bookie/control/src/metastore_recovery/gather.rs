@@ -13,7 +13,6 @@ use futures::future::{FutureExt, join_all};
 use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast_protocol::BookieId;
-use inkfast_protocol::messages::SurveyResult;
 use inkfast_wire::Endpoint;
 
 use super::connection::{Connection, Samples};
@@ -88,7 +87,11 @@ impl Gatherer {
         let samples = if self.facts.has_mirror() { Samples::KeepIfMoved } else { Samples::KeepAll };
         let mut reads = Vec::new();
         for (connection, survey) in self.connections.values().zip(surveys) {
-            let read = async move { read_bookie_inventory(connection, survey?, samples).await };
+            let read = async move {
+                let is_complete = survey?.is_complete;
+                let holdings = connection.holdings(samples).await?;
+                Ok::<_, Error>(BookieInventory { is_complete, holdings })
+            };
             reads.push(read.map(move |stored| (connection, stored)).boxed());
         }
 
@@ -118,28 +121,6 @@ async fn connect_and_survey(
     let connection = Connection::open(endpoint, target).await?;
     let fence_below = None;
     let survey = connection.survey(fence_below).await?;
-    let response = Response {
-        peer: connection.peer.clone(),
-        // A bookie answers the survey only for an admin.
-        is_admin: survey.is_some(),
-        survey: survey.unwrap_or_default(),
-        mirrors: BTreeMap::new(),
-    };
+    let response = Response { peer: connection.peer.clone(), survey, mirrors: BTreeMap::new() };
     Ok((connection, response))
-}
-
-/// Asks one bookie what it stores. The result is complete if the bookie still has every entry that it has acknowledged.
-/// `survey` is the state that the bookie has reported, or `None` if we are not an admin.
-async fn read_bookie_inventory(
-    connection: &Connection,
-    survey: Option<SurveyResult>,
-    samples: Samples,
-) -> Result<BookieInventory, Error> {
-    let holdings = connection.holdings(samples).await?;
-    let is_complete = match survey {
-        Some(survey) => survey.is_complete,
-        // This assumption is safe, because a recovery without an admin gives every unsealed log a gap.
-        None => true,
-    };
-    Ok(BookieInventory { is_complete, holdings })
 }

@@ -32,6 +32,7 @@ use super::standing::Bookies;
 use super::undo::Undo;
 
 use gaps::GapCauses;
+use ledgers::NewLedgers;
 
 mod finish;
 mod gaps;
@@ -71,6 +72,11 @@ type Links = BTreeMap<String, Vec<Link>>;
 
 impl Plan {
     /// Plans the recovered catalog: `snapshot`, a backup or mirror of the catalog, updated with what the bookies store.
+    ///
+    /// Suppose that the snapshot has the log `orders` with ledger 5, and that the bookies also store ledger 7, whose
+    /// label names `orders`. Step 1 adds ledger 7, and step 2 makes it the log's last segment. If two of its three
+    /// bookies are down, step 4 finds that they may have later entries, and step 5 gives the log a gap.
+    ///
     /// The caller must then correct the ensembles of the [`relocations`](Self::relocations), and finally close the
     /// ledgers in [`closings`](Self::closings).
     pub(super) fn new(
@@ -79,26 +85,23 @@ impl Plan {
         bookies: Bookies,
         stored: BTreeMap<LedgerId, Holdings>,
     ) -> Result<Self, CatalogError> {
-        let foreign_bookies = bookies.foreign_addresses();
-        let report = Report {
-            // A rollback has split the catalog's history in two, and the foreign bookies have followed the other
-            // branch. That is a conflict unless the recovered branch is proven to be the original.
-            is_contested: !foreign_bookies.is_empty() && !bookies.is_original,
-            foreign_bookies,
-            changed_acls: undo.changed_acls.clone(),
-            ..Report::default()
+        let mut plan = Self {
+            first_since_restore: snapshot.first_ledger_since_restore(),
+            snapshot,
+            bookies,
+            stored,
+            ..Self::default()
         };
-        let first_since_restore = snapshot.first_ledger_since_restore();
-        let mut plan =
-            Self { first_since_restore, snapshot, bookies, stored, report, ..Self::default() };
+        plan.report.changed_acls = undo.changed_acls.clone();
+        plan.report_foreign_bookies();
 
-        // 1. Decide which ledgers exist.
+        // 1. Decide which ledgers exist: those of the snapshot, and those that only the bookies know.
         let forked_logs = plan.forget_other_histories();
         plan.move_ledgers_out_of_snapshot();
-        let new_ledgers = plan.add_new_ledgers(undo);
+        let NewLedgers { links, highest_unlabelled } = plan.add_new_ledgers(undo);
 
         // 2. Add the new segments to their logs.
-        let logs = plan.relink_logs(new_ledgers.links, undo)?;
+        let logs = plan.relink_logs(links, undo)?;
         plan.move_orphans_to_lost_and_found(&logs);
         plan.report.logs = logs.len();
 
@@ -107,19 +110,28 @@ impl Plan {
             plan.relocations = plan.find_relocations(&undo.catalogs);
         }
 
-        // 4. Store the logs, with a gap wherever records may be missing.
-        let doubt = plan.find_doubt();
-        plan.report_doubt(&doubt);
+        // 4. Find out where records may be missing. That depends on the ledgers and the moves from the steps above.
         let causes = GapCauses {
-            doubt,
+            doubt: plan.find_doubt(),
             forked_logs,
             inexactly_undone_logs: plan.inexactly_undone_logs(undo),
-            highest_unlabelled: new_ledgers.highest_unlabelled,
+            highest_unlabelled,
         };
+        plan.report_doubt(&causes.doubt);
+
+        // 5. Store the logs, each with a gap if one of these causes concerns it.
         for (name, log) in logs {
             plan.put_log(name, log, &causes)?;
         }
         Ok(plan)
+    }
+
+    /// Reports the bookies that have followed another history, after a rollback of the metastore. The choice between
+    /// the two histories is contested, unless a bookie has seen that the other one is the rolled-back one.
+    fn report_foreign_bookies(&mut self) {
+        self.report.foreign_bookies = self.bookies.foreign_addresses();
+        let has_two_histories = !self.report.foreign_bookies.is_empty();
+        self.report.is_contested = has_two_histories && !self.bookies.is_original;
     }
 
     /// Returns the ledgers whose ensembles must be checked against the entries that the bookies store.
@@ -133,18 +145,12 @@ impl Plan {
         self.ledgers.insert(relocated.ledger, relocated);
     }
 
-    /// Returns the unclosed ledgers that this recovery can close, each with a `Closing`, which finds its last entry.
-    /// Clients recover the remaining ones later.
+    /// Returns the unclosed ledgers, each with a `Closing`, which finds its last entry.
     pub(super) fn closings(&self) -> Vec<(LedgerId, Closing)> {
         let mut closings = Vec::new();
         for (&ledger, &last_known_fragment_start) in &self.unclosed {
-            let end = match self.ends.get(&ledger) {
-                // The next segment of its log tells where the ledger ends.
-                Some(end) => *end,
-                // Otherwise the stored entries must tell, and the bookies list them only for an admin.
-                None if self.bookies.is_admin => End::Open,
-                None => continue,
-            };
+            // The next segment of its log may tell where the ledger ends. Otherwise the stored entries must tell.
+            let end = self.ends.get(&ledger).copied().unwrap_or(End::Open);
             let metadata = self.ledgers[&ledger].clone();
             let holdings = self.holdings(ledger);
             let closing = Closing::new(metadata, last_known_fragment_start, end, holdings);
@@ -159,13 +165,8 @@ impl Plan {
         self.stored.get(&ledger).unwrap_or(&NONE)
     }
 
-    /// Returns the bookies to ask for the entries of a ledger: those that store `entry` or a later entry. Returns none
-    /// if this process is not an admin, because the bookies then list no entries for us.
+    /// Returns the bookies to ask for the entries of a ledger: those that store `entry` or a later entry.
     pub(super) fn holders(&self, ledger: LedgerId, entry: EntryId) -> Vec<BookieId> {
-        if !self.bookies.is_admin {
-            return Vec::new();
-        }
-
         let mut holders = Vec::new();
         for (&bookie, holding) in self.holdings(ledger) {
             if holding.last.is_some_and(|last| last >= entry.get()) {

@@ -38,8 +38,6 @@ pub struct Report {
     pub uncertain_ledgers: BTreeSet<LedgerId>,
     /// The logs whose last confirmed records may be only on these bookies.
     pub uncertain_logs: Vec<String>,
-    /// Whether a bookie is down, and the recovery cannot tell which ledgers need it, because it is not run by an admin.
-    pub needs_all_bookies: bool,
     /// The addresses of the bookies that have followed another history.
     pub foreign_bookies: Vec<String>,
     /// Whether there are such bookies, and no bookie has seen which history was rolled back.
@@ -62,10 +60,7 @@ pub struct InForce {
 impl Report {
     /// Returns whether recovering now may lose confirmed records that waiting for more bookies could save.
     pub fn risks_loss(&self) -> bool {
-        self.needs_all_bookies
-            || self.is_contested
-            || !self.uncertain_ledgers.is_empty()
-            || !self.uncertain_logs.is_empty()
+        self.is_contested || !self.uncertain_ledgers.is_empty() || !self.uncertain_logs.is_empty()
     }
 }
 

@@ -40,12 +40,11 @@
 //! # Limits of detection
 //! A rollback can go undetected, so that positions are confirmed twice:
 //! - while no bookie that has seen a lost change has reached the metastore. Bookies see a change within about 200 ms;
-//! - if a leader's memory was rolled back too, and it reaches its old revision before a bookie asks;
-//! - for about a second by a writer of 0.1.3 or earlier, and entirely while servers of such a release run.
+//! - if a leader's memory was rolled back too, and it reaches its old revision before a bookie asks.
 //!
 //! Even then, a bookie neither deletes nor serves the entries of a ledger as those of another one with the same id,
-//! because a request also names the ledger's writer. Reads by clients up to 0.1.4 lack that protection, as do replicas
-//! that only their recoveries have written.
+//! because a request also names the ledger's writer. A replica that only a recovery has written before 0.1.5 has no
+//! stored writer, and lacks that protection.
 //!
 //! The members detect a divergence only through a member with the newer history. That records its applied index every
 //! 100 ms, so a crash can hide its last changes. Only about the last 100 terms are compared, and a leader that caught

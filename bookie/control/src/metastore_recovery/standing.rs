@@ -72,8 +72,6 @@ pub(super) struct Bookies {
     pub(super) standings: BTreeMap<BookieId, Standing>,
     /// The given addresses that have not responded.
     silent_addresses: BTreeSet<String>,
-    /// Whether all responding bookies accept us as an admin. Only then can we fence writers and close ledgers.
-    pub(super) is_admin: bool,
     /// Whether any responding bookie has a mirror.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the recovered history has refused a rolled-back metastore, and no other bookie has.
@@ -204,7 +202,6 @@ impl Bookies {
         Self {
             standings: ids.into_iter().map(|id| (id, classifier.standing(id))).collect(),
             silent_addresses: facts.silent_given_addresses(),
-            is_admin: facts.is_admin(),
             has_mirror: facts.has_mirror(),
             is_original: classifier.is_our_history_original(),
         }

@@ -1,4 +1,4 @@
-//! `inkfast metastore`: Raft membership, backup and restore.
+//! `inkfast metastore`: Raft membership, backup and recovery.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use backup::Readers;
 
 pub(super) mod backup;
 mod inspect;
-mod restore;
+mod recover;
 pub(super) mod sources;
 mod unreadable;
 
@@ -105,50 +105,7 @@ pub(crate) enum MetastoreCommand {
     /// metastore failed.
     ///
     /// If you run the command more than once, start a member only on the directory of the last run.
-    Recover(restore::RecoverArgs),
-    /// Superseded by `recover`: restores a lost metastore from a backup, into the data directory of a new first member
-    ///
-    /// With --bookies, this command equals `recover`. The rest of this text describes a restore without --bookies,
-    /// which contacts no server and loses all changes after the backup.
-    ///
-    /// Every log gets a gap, and takeovers wait until each bookie has registered or is decommissioned. Segments that
-    /// are newer than the backup become unreadable, and ledgers that have moved since the backup may be unreadable too.
-    /// If a log was created after the backup, the log does not exist, so its writer creates it again at position 0,
-    /// without a gap. If a log was sealed after the backup, it is no longer sealed.
-    ///
-    /// Until a log is taken over, `recover` can undo the restore for that log. Meanwhile, the records in the log's last
-    /// segment are provisional, and a read that reaches the end of that segment fails with `Lost`.
-    ///
-    /// Do not restore the same backup twice in this way: both restores would continue each log at the same position.
-    /// Check this machine's clock too, because it orders such restores. If the clock shows an earlier time than the
-    /// last restore used, the bookies refuse the new member. Use `recover` in that case.
-    ///
-    /// To keep the result, close the ledgers with `inkfast ledger recover --all`, although that command may close a
-    /// ledger too early. If the bookies have deleted a ledger since the backup, close that ledger with `inkfast ledger
-    /// recover ID --accept-loss --yes`.
-    #[command(hide = true)]
-    Restore {
-        /// The backup file
-        file: PathBuf,
-        /// The addresses of bookies, separated by commas. The other bookies are found at their last addresses. Needs
-        /// the client configuration with admin.pem
-        #[arg(long, value_delimiter = ',', value_name = "ADDR")]
-        bookies: Vec<String>,
-        #[command(flatten)]
-        args: restore::RestoreArgs,
-    },
-    /// Superseded by `recover`: restores a lost metastore from the bookies alone
-    ///
-    /// This equals `recover` without a source. This command also works without admin.pem, but then
-    /// ACLs, policies and cursors are lost, and every log gets a gap.
-    #[command(hide = true)]
-    Rebuild {
-        /// The addresses of bookies, separated by commas. List all of them if admin.pem is missing
-        #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR")]
-        bookies: Vec<String>,
-        #[command(flatten)]
-        args: restore::RestoreArgs,
-    },
+    Recover(recover::RecoverArgs),
     /// Lets retention policies delete records again after a recovery or a restore
     ///
     /// Review the policies and cursors first: they may be older than those that were in force.
@@ -161,13 +118,6 @@ impl MetastoreCommand {
         match self {
             Self::Init => init(config).await,
             Self::Recover(args) => args.run(config).await,
-            Self::Restore { file, bookies, args } if bookies.is_empty() => {
-                args.without_bookies(&file, config).await
-            }
-            Self::Restore { file, bookies, args } => {
-                args.with_bookies(Some(&file), bookies, config).await
-            }
-            Self::Rebuild { bookies, args } => args.with_bookies(None, bookies, config).await,
             Self::ResumeRetention => {
                 Catalog::new(Arc::new(config::metastore(User::Admin, config)?))
                     .resume_retention()

@@ -60,6 +60,7 @@ pub(super) async fn survey(
     let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
     let first_number = first_number(SystemTime::now()).unwrap();
     let found = prepare(&endpoint, Request { bookies, first_number, ..Request::default() }).await?;
+    let found = found.with_bookies().expect("no loss was accepted");
     assert!(!found.plan.report().risks_loss(), "{:?}", found.plan.report());
     Ok((endpoint.cluster().unwrap(), found))
 }

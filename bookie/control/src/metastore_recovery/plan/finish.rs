@@ -11,7 +11,7 @@ use inkfast::Error;
 use inkfast_catalog::{Cookie, Key, Kind, restored};
 use inkfast_metastore::state::{RowsMut, StateError};
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::Plan;
@@ -132,13 +132,7 @@ impl Plan {
         assert!(self.highest_ledger() < first_number, "a ledger id could be issued again");
         assert!(self.snapshot.revision < first_number, "a revision could be issued again");
         for (id, ledger) in &self.ledgers {
-            assert!(ledger.state != LedgerState::Open, "the writer of ledger {id} could continue");
-            if self.bookies.is_admin {
-                assert!(
-                    ledger.entry_count().is_some(),
-                    "the end of ledger {id} was not determined"
-                );
-            }
+            assert!(ledger.entry_count().is_some(), "the end of ledger {id} was not determined");
         }
         for deleted in &self.report.deleted_ledgers {
             assert!(!self.ledgers.contains_key(deleted), "a listed ledger would be deleted");

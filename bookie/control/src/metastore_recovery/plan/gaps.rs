@@ -79,17 +79,7 @@ impl Plan {
             }
         }
         self.report.unsure_count = self.report.unsure_bookies.len() + doubt.unknown_count;
-
-        if self.bookies.is_admin {
-            self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
-        } else {
-            // Bookies list their entries only for an admin, so we cannot tell which ledgers are affected. The report
-            // therefore asks the operator to start all bookies if any is down. `unknown_count` counts those of which we
-            // have only an address.
-            let is_known_bookie_down =
-                doubt.bookies.keys().any(|id| self.bookies.standing(*id).is_unsure());
-            self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown_count > 0;
-        }
+        self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
     }
 
     /// Returns the open ledgers whose last confirmed entries may be only on unsure bookies.
@@ -132,8 +122,7 @@ impl Plan {
         causes: &GapCauses,
     ) -> Result<(), CatalogError> {
         let depends_on_unsure_bookies = self.may_continue_on_unsure_bookies(&log, &causes.doubt);
-        // For a non-admin, the report names no logs: it asks the operator to start all bookies.
-        if depends_on_unsure_bookies && self.bookies.is_admin && !log.deleting {
+        if depends_on_unsure_bookies && !log.deleting {
             self.report.uncertain_logs.push(name.clone());
         }
 
@@ -184,8 +173,6 @@ impl Plan {
             return false;
         }
 
-        // Without an admin's certificate, we can neither close ledgers nor fence their writers.
-        let is_writer_unfenced = !self.bookies.is_admin;
         // A rollback has split the catalog's history, and the log has a segment in the branch that is not recovered.
         let is_forked = causes.forked_logs.contains(name);
         // Undoing an earlier restore may not have brought back all records.
@@ -196,7 +183,7 @@ impl Plan {
             .highest_unlabelled
             .is_some_and(|unlabelled| is_older(log.last().ledger, unlabelled));
 
-        is_writer_unfenced || is_forked || is_undone_inexactly || may_have_unlabelled_segment
+        is_forked || is_undone_inexactly || may_have_unlabelled_segment
     }
 }
 

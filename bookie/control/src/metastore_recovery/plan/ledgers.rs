@@ -42,7 +42,7 @@ enum Purpose {
     Segment { name: String, link: Link },
     /// The ledger belongs to no log.
     Plain,
-    /// The ledger has no label. A writer of an earlier release may have appended it to any log.
+    /// The ledger has no label, like all that were stored before 0.1.3. It may be a segment of any log.
     Unlabelled,
 }
 

@@ -89,10 +89,7 @@ fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
         };
         let ((name, address), mirrors) =
             (Default::default(), keys.into_iter().zip(mirrors.to_vec()).collect());
-        facts.responses.insert(
-            id,
-            Response { peer: Peer { id, name, address }, is_admin: true, survey, mirrors },
-        );
+        facts.responses.insert(id, Response { peer: Peer { id, name, address }, survey, mirrors });
         inventory.is_complete.insert(id, true);
     }
     for (id, addresses) in mirrors.iter().flat_map(Snapshot::addresses) {
@@ -103,7 +100,7 @@ fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
         inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
     match decide(&Request { is_dry_run: true, ..Request::default() }, &facts, Some(inventory)) {
-        Ok(Step::Done(prepared)) => prepared.plan,
+        Ok(Step::Done(recovery)) => recovery.with_bookies().unwrap().plan,
         _ => panic!("there is no plan"),
     }
 }

@@ -56,11 +56,12 @@ impl Cluster {
                         .copied()
                         .collect();
                 }
-                Step::Done(mut prepared) => {
+                Step::Done(recovery) => {
+                    let mut prepared = recovery.with_bookies()?;
                     self.complete(&mut prepared.plan);
                     prepared.plan.check_segments().ok()?;
                     prepared.plan.permit_writing(request, prepared.first_number);
-                    return Some(Outcome { prepared: *prepared, respondents, fenced_below });
+                    return Some(Outcome { prepared, respondents, fenced_below });
                 }
             }
         }
@@ -149,7 +150,6 @@ impl Bookie {
         };
         Response {
             peer: Peer { id: self.id, name: "bookie".to_owned(), address: self.address() },
-            is_admin: true,
             survey,
             mirrors: BTreeMap::new(),
         }

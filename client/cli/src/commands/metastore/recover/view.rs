@@ -1,5 +1,6 @@
-//! What a restore has found, as text.
+//! What a recovery has found, as text.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -14,25 +15,19 @@ use crate::output::{note, print_line};
 /// How many names a line lists.
 const LISTED_MAX: usize = 20;
 
+const JOIN_STEP: &str = "Start the other members with empty directories and --join. Never start an old directory again.";
+
 /// Prints what a recovery has found: warnings, the source of its metadata, and the affected bookies, logs and ledgers.
 pub(super) fn print_prepared(
     prepared: &Prepared,
-    report: &Report,
     backup: Option<&Path>,
 ) -> Result<(), CommandError> {
-    for (address, why) in &prepared.failures {
-        note(format_args!("warning: bookie {address} does not respond: {why}"));
-    }
+    let report = prepared.plan.report();
+    warn_of_failures(&prepared.failures);
     if prepared.has_foreign_source {
         note(format_args!(
             "warning: a source has changes that were rolled back or never committed, and these are dropped: check \
              the access rules and policies below"
-        ));
-    }
-    if !prepared.is_exact {
-        note(format_args!(
-            "warning: the bookies cannot fence the writers, because admin.pem is missing: every log gets a gap, \
-             and `inkfast ledger recover --all` must close the ledgers"
         ));
     }
 
@@ -78,7 +73,24 @@ pub(super) fn print_prepared(
     print_in_force(&report.in_force)
 }
 
-pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(), CommandError> {
+/// Says why each bookie has not responded. `failures` has the reasons by address.
+pub(super) fn warn_of_failures(failures: &BTreeMap<String, String>) {
+    for (address, why) in failures {
+        note(format_args!("warning: bookie {address} does not respond: {why}"));
+    }
+}
+
+/// Prints what a recovery from a backup alone loses, and the rules that it puts in force.
+pub(super) fn print_backup_alone(backup: &Path, in_force: &InForce) -> Result<(), CommandError> {
+    note(
+        "warning: no bookie responds, so all changes after the backup are lost: newer ledgers and segments are \
+         missing, every log gets a gap, and the writer of a newer log starts again at position 0",
+    );
+    print_line(format_args!("metadata: the backup {}", backup.display()))?;
+    print_in_force(in_force)
+}
+
+fn print_in_force(InForce { access, policies }: &InForce) -> Result<(), CommandError> {
     if access.is_empty() {
         print_line("access rules: none, so every client may use every log")?;
     }
@@ -90,14 +102,6 @@ pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(
         "retention policies",
         policies.iter().map(|it| format!("{} ({})", it.log, describe_limits(it))),
     )
-}
-
-/// Says that a restore has paused the policies, if there are any.
-pub(super) fn print_pause(in_force: &InForce) -> Result<(), CommandError> {
-    if !in_force.policies.is_empty() {
-        print_line(format_args!("retention is paused: {REVIEW}"))?;
-    }
-    Ok(())
 }
 
 /// Prints the conclusion of a dry run that would succeed.
@@ -128,15 +132,42 @@ pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandErro
         "Let the applications take over their logs, and open their consumers again. `inkfast log gap NAME` prints \
          where a log continues after its gap."
     };
-    let start_command = CommandLine::new("start metastore").option("--dir", dir.display());
-    let mut steps = vec![
-        format!("Start the new member at the address of an old one: `{start_command} ...`"),
-        bookies_step.to_owned(),
-        "Start the other members with empty directories and --join. Never start an old directory again.".to_owned(),
-        logs_step.to_owned(),
-        "The writers of plain ledgers are fenced too: let them call `recover_ledger`, and continue in new ledgers.".to_owned(),
+    let steps = [
+        bookies_step,
+        JOIN_STEP,
+        logs_step,
+        "The writers of plain ledgers are fenced too: let them call `recover_ledger`, and continue in new ledgers.",
     ];
-    if !report.in_force.policies.is_empty() {
+    print_next_steps(dir, &steps, &report.in_force)
+}
+
+/// Prints what is left to do after a recovery from a backup alone.
+pub(super) fn print_steps_without_bookies(
+    dir: &Path,
+    in_force: &InForce,
+) -> Result<(), CommandError> {
+    let steps = [
+        JOIN_STEP,
+        "If any bookie still has its disk, start it, stop the members, and repeat the recovery into another directory \
+         before a log is taken over. That brings back the later changes. Never restore this backup alone a second time \
+         after a takeover: both would continue each log at the same position.",
+        "Decommission the bookies that are lost. Until each bookie has registered or is decommissioned, no log can be \
+         taken over. \"Disaster recovery\" in the manual says how to give up their entries.",
+    ];
+    print_next_steps(dir, &steps, in_force)
+}
+
+/// Prints a numbered list: the start of the new member in `dir`, then `other_steps`, and then the review of retention.
+fn print_next_steps(
+    dir: &Path,
+    other_steps: &[&str],
+    in_force: &InForce,
+) -> Result<(), CommandError> {
+    let start_command = CommandLine::new("start metastore").option("--dir", dir.display());
+    let mut steps =
+        vec![format!("Start the new member at the address of an old one: `{start_command} ...`")];
+    steps.extend(other_steps.iter().map(ToString::to_string));
+    if !in_force.policies.is_empty() {
         steps.push(format!("Retention is paused: {REVIEW}."));
     }
 
