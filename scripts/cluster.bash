@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# This file starts clusters of processes on this machine, for `upgrade`, `release` and `release-data`.
+# This file starts clusters of processes on this machine, for `upgrade`, `upgrade-stopped`, `release` and `release-data`.
 #
 # It sets `home`, a new directory in target that is removed at the end, and `pids`, the processes that are
 # killed then. INKFAST is the path of the command; without it, the command is built.

@@ -21,22 +21,9 @@ mod failover;
 mod rust_driver;
 #[path = "../releases/008836b/tests/bindings/rust_driver.rs"]
 mod rust_driver_008836b;
-#[path = "../releases/0c6f473/tests/bindings/rust_driver.rs"]
-mod rust_driver_0c6f473;
-#[path = "../releases/11ad8b4/tests/bindings/rust_driver.rs"]
-mod rust_driver_11ad8b4;
-#[path = "../releases/b01fb86/tests/bindings/rust_driver.rs"]
-mod rust_driver_b01fb86;
-#[path = "../releases/d246cc6/tests/bindings/rust_driver.rs"]
-mod rust_driver_d246cc6;
-#[path = "../releases/dfa58ec/tests/bindings/rust_driver.rs"]
-mod rust_driver_dfa58ec;
 
-/// The drivers and scripts that the quick tier runs: the current ones, those of 0.1.3, and those of the latest release.
-const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("008836b")];
-/// The other releases that have drivers.
-const OTHER_RELEASES: &[Option<&str>] =
-    &[Some("0c6f473"), Some("d246cc6"), Some("b01fb86"), Some("11ad8b4")];
+/// The drivers and scripts that run: the current ones, and those of the last release.
+const RELEASES: [Option<&str>; 2] = [None, Some("008836b")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {
@@ -45,8 +32,8 @@ fn start() -> (Runtime, Cluster) {
     (runtime, cluster)
 }
 
-fn run_golden_scripts(language: Language, releases: &[Option<&'static str>]) {
-    for &release in releases {
+fn run_golden_scripts(language: Language) {
+    for release in RELEASES {
         for script in fs::read_dir(sources(release).join("tests/bindings/golden")).unwrap() {
             let script = script.unwrap().path();
             let (runtime, cluster) = start();
@@ -67,28 +54,19 @@ fn read(path: &str) -> String {
 
 #[test]
 fn golden_scripts_in_rust() {
-    run_golden_scripts(Language::Rust, MAIN_RELEASES);
+    run_golden_scripts(Language::Rust);
 }
 
 #[test]
 fn golden_scripts_in_c() {
-    run_golden_scripts(Language::C, MAIN_RELEASES);
+    run_golden_scripts(Language::C);
 }
 
 #[test]
 #[ignore = "slow"]
 fn golden_scripts_in_python_and_java() {
     for language in [Language::Python, Language::Asyncio, Language::Java] {
-        run_golden_scripts(language, MAIN_RELEASES);
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn golden_scripts_of_other_releases() {
-    use Language::{Asyncio, C, Java, Python, Rust};
-    for language in [Rust, C, Python, Asyncio, Java] {
-        run_golden_scripts(language, OTHER_RELEASES);
+        run_golden_scripts(language);
     }
 }
 

@@ -1,6 +1,5 @@
-//! The promises to users of earlier releases: their data opens, and their commands, options and programs
-//! work. `tests/releases` has a folder for each release, made by `scripts/release` and never changed.
-//! That script also adds each release's options to `tests/releases/options.txt`.
+//! The guarantees to users of earlier releases: the data of each opens, and the commands and options of the last one
+//! work. `tests/releases` has a folder for each release, made by `scripts/release`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,21 +9,12 @@ use std::thread;
 
 use inkfast::ledger::LedgerId;
 use inkfast::{Bytes, Client};
-use inkfast_testing::Cluster;
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
 
-use crate::harness::{Cli, Daemon, Library, Process, StartingDaemon, create_certs, write_config};
-
-#[path = "../releases/3f0f3a8/program.rs"]
-#[expect(deprecated, reason = "it uses the names of its time")]
-mod program_3f0f3a8;
-#[path = "../releases/b821692/program.rs"]
-mod program_b821692;
-#[path = "../releases/f4f10b6/program.rs"]
-#[expect(deprecated, reason = "it uses the names of its time")]
-mod program_f4f10b6;
+use crate::harness::{
+    Cli, Daemon, Library, Process, StartingDaemon, create_certs, recover_alone, write_config,
+};
 
 mod commands;
 mod library;
@@ -78,7 +68,7 @@ fn assert_early_data_opens(home: &TempDir) {
     library.run(assert_readable(&library.client(), home.path(), &listed));
 
     drop(bookies);
-    cli.run(&["metastore", "restore", "backup", "--dir", "restored"]).expect_success();
+    recover_alone(home.path(), "backup", "restored").expect_success();
     metastore.kill();
     let restored = ["metastore", "--dir", "restored", "--certs", "certs"];
     let address = metastore.address.to_string();
@@ -154,19 +144,6 @@ fn custom_metadata() -> BTreeMap<String, Bytes> {
 }
 
 #[test]
-#[ignore = "slow"]
-fn programs_of_other_releases_run() {
-    program_b821692::main().unwrap();
-    program_f4f10b6::main().unwrap();
-    Runtime::new().unwrap().block_on(async {
-        let cluster = Cluster::start(3).await.unwrap();
-        let metastore = cluster.metastore_addresses().map(|address| address.to_string()).collect();
-        program_3f0f3a8::run(cluster.dir(), metastore).await.unwrap();
-        cluster.stop().await;
-    });
-}
-
-#[test]
 fn status_shows_the_version_of_each_daemon() {
     let cluster = crate::harness::Cluster::start(1);
     let status = cluster.cli.run(&["status", "-o", "json"]).expect_success();
@@ -175,25 +152,8 @@ fn status_shows_the_version_of_each_daemon() {
     assert_eq!(status["bookies"][0]["version"], env!("CARGO_PKG_VERSION"));
 }
 
-/// 0.1.1 accepted these lists.
 #[test]
-fn a_malformed_address_among_valid_ones_is_a_warning() {
-    let cluster = crate::harness::Cluster::start(0);
-    let (home, address) = (cluster.home(), cluster.metastore.address);
-    let list = format!("{address},");
-    let bookie = ["bookie", "--dir", "b", "--metastore", &list, "--certs", "certs"];
-    let _bookie = Daemon::spawn(home, &[&bookie[..], &["--min-free", "0"]].concat()).wait_ready();
-
-    let config = write_config(home, "stray.toml", &[address], "certs");
-    let text = fs::read_to_string(&config).unwrap().replacen('[', "['', 'spare', ", 1);
-    fs::write(&config, text).unwrap();
-    let mut list = Cli::new(home, config).start(&["log", "list"]);
-    list.wait_for_log("ignoring a metastore address");
-    list.wait().expect_success();
-}
-
-#[test]
-fn commands_and_options_of_earlier_releases_exist() {
+fn commands_and_options_of_the_last_release_exist() {
     let mut released: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for line in include_str!("../releases/options.txt").lines() {
         let line = format!(" {line}");

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::library;
 use crate::harness::{
-    Cli, Daemon, Library, Outcome, Process, StartingDaemon, reserve_address, wait_until,
-    write_config,
+    Cli, Daemon, Library, Outcome, Process, StartingDaemon, recover_alone, reserve_address,
+    wait_until, write_config,
 };
 
 /// The clients that the access rules distinguish from `client`, which may do everything.
@@ -39,7 +39,7 @@ pub(super) fn assert_data_opens(home: &Path) {
     run(&["metastore", "backup", "offline", "--dir", "m2"]);
     run(&[&["certs", "create", "--dir", "certs", "--name", "b3"], &CLIENTS[..]].concat());
 
-    run(&["metastore", "restore", "backup", "--dir", "restored"]);
+    recover_alone(home, "backup", "restored").expect_success();
     // A restore puts open ledgers into recovery, and only an open ledger is listed with a writer.
     Release::start(home, "restored").assert_metadata(&["state", "writer"]);
 

@@ -1,4 +1,4 @@
-//! Records a session with a release, and replays the sessions of all releases.
+//! Records a session with a release, and replays the session of the last release.
 
 use std::path::Path;
 use std::{env, fs, thread};
@@ -47,59 +47,42 @@ fn record() {
     fs::write(Path::new(&env::var("INKFAST_FOLDER").unwrap()).join(FILE), recorded).unwrap();
 }
 
-/// The index of 0.1.3 among the releases. From that one on, no exit status may change.
-const FIRST_STABLE: usize = 3;
+/// The steps in Releases that a script must take, as replacements within its lines.
+const UPGRADE_STEPS: &[(&str, &str)] = &[];
 
-/// The indexes of the releases that the quick tier replays.
-const MAIN_RELEASES: [usize; 2] = [FIRST_STABLE, RELEASES.len() - 1];
-
-#[test]
-fn sessions_of_the_first_stable_and_the_latest_release_have_the_same_results() {
-    assert_same_results(MAIN_RELEASES);
-}
+/// The commands that the last release has recorded although its manual does not have them, and that are gone.
+const REMOVED_COMMANDS: &[&str] = &["inkfast metastore restore"];
 
 #[test]
-#[ignore = "slow"]
-fn sessions_of_other_releases_have_the_same_results() {
-    assert_same_results((0..RELEASES.len()).filter(|release| !MAIN_RELEASES.contains(release)));
-}
-
-/// Replays the sessions of the releases with these indexes.
-fn assert_same_results(releases: impl IntoIterator<Item = usize>) {
-    let sessions = &RELEASES.map(|release| {
-        let text = fs::read_to_string(folder(release).join(FILE)).unwrap();
-        Vec::from_iter(text.lines().map(|line| serde_json::from_str::<Step>(line).unwrap()))
-    });
-    let mut differences = Vec::new();
-    for release in releases {
-        thread::scope(|scope| {
-            let runs = [false, true]
-                .map(|terminal| scope.spawn(move || replay(sessions, release, terminal)));
-            differences.extend(runs.into_iter().flat_map(|run| run.join().unwrap()));
-        });
+fn the_session_of_the_last_release_has_the_same_results() {
+    let release = RELEASES.last().unwrap();
+    let text = fs::read_to_string(folder(release).join(FILE)).unwrap();
+    let mut session =
+        Vec::from_iter(text.lines().map(|line| serde_json::from_str::<Step>(line).unwrap()));
+    session.retain(|step| !REMOVED_COMMANDS.iter().any(|command| step.line.starts_with(command)));
+    for step in &mut session {
+        for (old, new) in UPGRADE_STEPS {
+            step.line = step.line.replace(old, new);
+        }
     }
+
+    let session = &session;
+    let differences: Vec<_> = thread::scope(|scope| {
+        let runs = [false, true].map(|terminal| scope.spawn(move || replay(session, terminal)));
+        runs.into_iter().flat_map(|run| run.join().unwrap()).collect()
+    });
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Replays one half of a release's session, and returns the differences.
-fn replay(sessions: &[Vec<Step>], release: usize, terminal: bool) -> Vec<String> {
+/// Replays one half of a session, and returns the differences.
+fn replay(session: &[Step], terminal: bool) -> Vec<String> {
     let cluster = start();
-    let steps = Vec::from_iter(sessions[release].iter().filter(|it| it.terminal == terminal));
-    assert!(steps.len() > 20, "the session of {} is missing", RELEASES[release]);
+    let steps = Vec::from_iter(session.iter().filter(|it| it.terminal == terminal));
+    assert!(steps.len() > 20, "the session is missing");
     let difference = |old: &Step| {
         let (new, outcome) = run(&cluster, &old.line, terminal);
-        let agrees = |terminal, it: &Step| {
-            (&it.line, it.terminal, it.status) == (&old.line, terminal, new.status)
-        };
-        let is_kept = if new.status == old.status {
-            is_compatible(&old.output, &new.output, true)
-        } else {
-            // Where an early release disagrees with a later one, the later one holds. A terminal may also cease to stop a command.
-            release < FIRST_STABLE
-                && sessions[release + 1..].iter().flatten().any(|it| agrees(terminal, it))
-                || new.status == Some(0) && sessions[release].iter().any(|it| agrees(false, it))
-        };
-        (!is_kept).then(|| format!("{}: {old:?}\nis now {new:?}\n{outcome}", RELEASES[release]))
+        let is_kept = new.status == old.status && is_compatible(&old.output, &new.output, true);
+        (!is_kept).then(|| format!("{old:?}\nis now {new:?}\n{outcome}"))
     };
     // A query can time out on a busy machine, and each line with JSON can be repeated.
     let lasting = |old: &Step| {
