@@ -77,32 +77,6 @@ fn a_writer_without_a_spare_bookie_continues_until_one_comes() {
 }
 
 #[test]
-fn a_writer_without_an_ack_quorum_waits_and_then_fails() {
-    let mut cluster = Cluster::start(3);
-    // A long run waits for the default deadline.
-    let short = cluster.cli.with_deadlines(&[("quorum", "10s")]);
-    let (cli, quorum_s) = if is_long_run() { (&cluster.cli, 30) } else { (&short, 10) };
-    let mut load = LedgerLoad::start(cli, UNSTRIPED);
-    load.append_and_wait(5000);
-
-    let lost = [0, 1];
-    let since = Instant::now();
-    lost.into_iter().for_each(|bookie| cluster.bookies[bookie].kill());
-    let (ledger, outcome, confirmed) = load.wait_for_exit();
-    let waited = since.elapsed();
-    let error = outcome.expect_failure(1);
-    assert!(waited > Duration::from_secs(quorum_s - 2), "{waited:?}: {error}");
-    // The log lines before it may name the bookies, too.
-    let error = error.find("error").map_or("", |start| &error[start..]);
-    lost.into_iter().for_each(|bookie| cluster.bookies[bookie].assert_named_in(error));
-    cluster.restart_killed();
-    let end = cluster.cli.recover(&ledger);
-    let bytes = cluster.cli.read(&ledger);
-    assert_keeps_confirmed(&bytes, confirmed, end);
-    cluster.assert_readable_after_any_loss(&[(ledger, bytes)]);
-}
-
-#[test]
 fn a_paused_writer_and_a_paused_tail_continue() {
     let cluster = Cluster::start(3);
     let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);

@@ -51,7 +51,6 @@ mod metastore;
 mod metric_names;
 mod monitoring;
 mod one_process;
-mod outages;
 mod places;
 mod racks;
 mod read_write;

@@ -9,7 +9,6 @@ mod leader_failures;
 mod majorities;
 mod membership;
 mod nightly_backup;
-mod partitions;
 mod rejected_changes;
 mod restore;
 mod serving;

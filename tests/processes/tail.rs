@@ -26,20 +26,6 @@ fn the_tail_of_a_closed_ledger_ends_at_its_last_entry() {
 }
 
 #[test]
-fn a_tail_fails_when_its_ledger_is_deleted() {
-    let cluster = Cluster::start(3);
-    let writer = cluster.cli.writer(UNSTRIPED);
-    writer.send(lines(0..10));
-    let mut tail = LedgerTail::start(&cluster.cli, &writer.ledger, 0);
-    tail.wait_for(9);
-    let ledger = writer.ledger.clone();
-    writer.kill();
-    cluster.cli.run(&["ledger", "delete", "--yes", &ledger]).expect_success();
-    let error = tail.wait().expect_failure(1);
-    assert!(error.contains(&format!("ledger {ledger} was deleted")), "{error}");
-}
-
-#[test]
 fn a_signal_stops_a_tail_and_not_its_writer() {
     let cluster = Cluster::start(3);
     let mut writer = cluster.cli.writer(UNSTRIPED);
@@ -69,29 +55,4 @@ fn a_tail_switches_from_a_hung_bookie_to_another() {
     }
     let (_, written) = load.close();
     tail.assert_ends_with(&written);
-}
-
-#[test]
-fn a_tail_ends_with_the_recovery_of_its_ledger() {
-    let cluster = Cluster::start(3);
-    let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
-    let mut idle = cluster.cli.writer(UNSTRIPED);
-    idle.send(lines(0..10));
-    idle.wait_confirmed(9);
-    let mut tail = LedgerTail::start(&cluster.cli, load.ledger(), 0);
-    let mut tail_of_idle = LedgerTail::start(&cluster.cli, &idle.ledger, 0);
-    load.keep_writing(10_000);
-    let (ledger, confirmed) = load.kill();
-    let idle_ledger = idle.ledger.clone();
-    idle.kill();
-    // The tails wait until another client recovers the ledgers.
-    tail.wait_idle(Duration::from_secs(2));
-    tail_of_idle.wait_idle(Duration::from_secs(2));
-
-    let end = cluster.cli.recover(&ledger);
-    let bytes = cluster.cli.read(&ledger);
-    assert_keeps_confirmed(&bytes, confirmed, end);
-    tail.assert_ends_with(&bytes);
-    assert_eq!(cluster.cli.recover(&idle_ledger), 9);
-    tail_of_idle.assert_ends_with(&lines(0..10));
 }

@@ -12,7 +12,6 @@ use super::daemon::{Daemon, StartingDaemon, create_certs, reserve_address};
 use super::library::Library;
 use super::metastore_status::MetastoreStatus;
 use super::process::{Outcome, Process, Signal};
-use super::proxy::UdpProxy;
 use super::{TIMEOUT, wait_until};
 
 /// A cluster in a temporary directory. Some members of its metastore may not have started yet.
@@ -21,8 +20,6 @@ pub(crate) struct MetastoreCluster {
     pub(crate) bookies: Vec<Daemon>,
     /// Knows the addresses of all members, started or not.
     pub(crate) cli: Cli,
-    /// The proxy between the members, if the cluster was started behind one.
-    proxy: Option<UdpProxy>,
     /// The last field, so that the directory is removed after the processes are killed.
     home: TempDir,
 }
@@ -31,8 +28,6 @@ pub(crate) struct MetastoreCluster {
 pub(crate) struct Member {
     home: PathBuf,
     dir: String,
-    listen: SocketAddr,
-    /// The address that others reach the member at: its own, or that of the proxy.
     pub(crate) address: SocketAddr,
     /// Keeps other processes from getting the port.
     reservation: UdpSocket,
@@ -50,26 +45,15 @@ impl MetastoreCluster {
 
     /// Starts a cluster with only the first of its members. [`join`](Self::join) starts the others.
     pub(crate) fn start_first(members: usize, bookies: usize) -> Self {
-        Self::start_first_behind(None, members, bookies)
-    }
-
-    /// Starts a cluster whose members are reached through a proxy.
-    pub(crate) fn start_behind_proxy(members: usize, bookies: usize) -> Self {
-        let mut cluster = Self::start_first_behind(Some(UdpProxy::new()), members, bookies);
-        (1..members).for_each(|member| cluster.join(member));
-        cluster
-    }
-
-    fn start_first_behind(proxy: Option<UdpProxy>, members: usize, bookies: usize) -> Self {
         let home = TempDir::new().unwrap();
         create_certs(home.path(), "certs");
-        let member = |index| Member::new(home.path(), index, proxy.as_ref());
+        let member = |index| Member::new(home.path(), index);
         let mut members: Vec<_> = (0..members).map(member).collect();
         members[0].start(&[]);
         let addresses: Vec<_> = members.iter().map(|member| member.address).collect();
         let config = write_config(home.path(), "client.toml", &addresses, "certs");
         let cli = Cli::new(home.path(), config);
-        let mut cluster = Self { members, bookies: Vec::new(), cli, proxy, home };
+        let mut cluster = Self { members, bookies: Vec::new(), cli, home };
         let starting: Vec<_> = (0..bookies).map(|index| cluster.spawn_bookie(index)).collect();
         cluster.bookies = starting.into_iter().map(StartingDaemon::wait_ready).collect();
         cluster
@@ -93,10 +77,6 @@ impl MetastoreCluster {
     /// Returns the directory with the data and the logs of all processes.
     pub(crate) fn home(&self) -> &Path {
         self.home.path()
-    }
-
-    pub(crate) fn proxy(&self) -> &UdpProxy {
-        self.proxy.as_ref().expect("the cluster was started behind a proxy")
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
@@ -184,17 +164,12 @@ impl MetastoreCluster {
 
 impl Member {
     /// Reserves a port for a member.
-    pub(crate) fn new(home: &Path, index: usize, proxy: Option<&UdpProxy>) -> Self {
-        let (mut listen, reservation) = reserve_address();
-        if proxy.is_some() {
-            // The proxy tells the members apart by their IP addresses.
-            listen.set_ip([127, 0, 0, 10 + u8::try_from(index).unwrap()].into());
-        }
+    pub(crate) fn new(home: &Path, index: usize) -> Self {
+        let (address, reservation) = reserve_address();
         Self {
             home: home.into(),
             dir: format!("metastore-{index}"),
-            listen,
-            address: proxy.map_or(listen, |proxy| proxy.add(listen)),
+            address,
             reservation,
             join: Vec::new(),
             process: None,
@@ -221,14 +196,10 @@ impl Member {
     pub(crate) fn spawn(&mut self, join: &[SocketAddr]) {
         assert!(self.process.is_none(), "the member still runs");
         self.join = join.to_vec();
-        let listen = self.listen.to_string();
         let address = self.address.to_string();
         let join = comma_separated(join);
         let mut args = vec!["start", "metastore", "--dir", &self.dir, "--certs", "certs"];
-        args.extend(["--listen", &listen]);
-        if listen != address {
-            args.extend(["--advertise", &address]);
-        }
+        args.extend(["--listen", &address]);
         if !join.is_empty() {
             args.extend(["--join", &join]);
         }
@@ -238,8 +209,7 @@ impl Member {
     /// Waits for the line `ready metastore ADDRESS`.
     pub(crate) fn wait_ready(&mut self) {
         let line = self.process().wait_for_line("ready");
-        let expected = |address| format!("ready metastore {address}\n");
-        assert!(line == expected(self.address) || line == expected(self.listen), "{line}");
+        assert_eq!(line, format!("ready metastore {}\n", self.address));
     }
 
     /// Returns the running process.
@@ -258,8 +228,7 @@ impl Member {
     /// Gives the member another address, at which it starts the next time.
     pub(crate) fn change_address(&mut self) {
         assert!(self.process.is_none(), "the member still runs");
-        (self.listen, self.reservation) = reserve_address();
-        self.address = self.listen;
+        (self.address, self.reservation) = reserve_address();
     }
 
     /// Waits until the process exits by itself.
