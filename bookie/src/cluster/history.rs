@@ -132,19 +132,25 @@ impl HistoryCheck {
         }
     }
 
-    /// Refuses a session unless its ledger is from the history that the bookie follows. This asks the metastore only
-    /// about an era that is new to the bookie. Recoveries, repairs and earlier releases name no era.
-    pub(crate) async fn admit(&self, era: u64) -> Result<(), Refusal> {
-        let names_no_era = era == 0;
-        let is_known = names_no_era || self.0.known.lock().verified.has_era(era);
-        if is_known && !*self.0.is_refusing.borrow() {
+    /// Refuses an add session unless its ledger is from the history that the bookie follows. `era` is the era in which
+    /// the ledger was created. A recovery or a repair names none.
+    ///
+    /// Suppose that the metastore is rolled back, and creates ledger 7 in its new era B. This bookie has verified only
+    /// era A, so it reads the history. If it reaches the rolled-back metastore, `verify` fails. If it reaches the original
+    /// one, that has no era B, and the writer is fenced.
+    pub(crate) async fn admit(&self, era: Option<u64>) -> Result<(), Refusal> {
+        // Most sessions need no request to the metastore.
+        let is_refusing = *self.0.is_refusing.borrow();
+        if !is_refusing && is_in_history(era, &self.0.known.lock().verified) {
             return Ok(());
         }
 
         let history = self.verify().await.map_err(|error| Refusal::Unknown(error.to_string()))?;
         // The history lists a limited number of eras. Once the list is full, an unlisted era may just be old.
-        let may_be_ours = names_no_era || history.has_era(era) || history.has_forgotten_eras();
-        if may_be_ours { Ok(()) } else { Err(Refusal::Fenced) }
+        if is_in_history(era, &history) || history.has_forgotten_eras() {
+            return Ok(());
+        }
+        Err(Refusal::Fenced)
     }
 
     /// Notes a state that the mirror has reached.
@@ -194,6 +200,11 @@ impl HistoryCheck {
             }
         }
     }
+}
+
+/// Returns whether a history has the era of a session. A session without an era fits every history.
+fn is_in_history(era: Option<u64>, history: &History) -> bool {
+    era.is_none_or(|era| history.has_era(era))
 }
 
 #[cfg(test)]

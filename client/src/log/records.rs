@@ -461,7 +461,7 @@ async fn entries(
     let reader = chain.ledger(segment, suffices).await?;
     let mut may_be_incomplete = false;
     if end.is_some() && !suffices(&reader) {
-        may_be_incomplete = reader.search_end(suffices).await?.may_be_incomplete;
+        may_be_incomplete = reader.search_end(EntryId::new(from)).await?.may_be_incomplete;
     }
     let (count, is_closed) = reader.known_count();
     if end.is_none() && !is_closed {

@@ -44,6 +44,8 @@ pub(crate) enum EndSearch {
     Brief,
     /// It then finds out whether a live writer is only waiting for its bookies. That can take as long as the writer waits.
     Thorough,
+    /// It is brief if this entry is then known to be confirmed, so that a read from there can begin. Otherwise it is thorough.
+    From(EntryId),
 }
 
 impl LedgerReader {
@@ -82,31 +84,38 @@ impl LedgerReader {
     }
 
     pub(crate) async fn read_end_by(&self, search: EndSearch) -> Result<ReadEnd, Error> {
-        self.connections.runtime().run(self.find_read_end(|_| search == EndSearch::Brief)).await
+        self.connections.runtime().run(self.find_read_end(search)).await
     }
 
     /// Like [`read_end`](Self::read_end), with the retries of a read.
     #[doc(hidden)]
     pub async fn last_to_read(&self) -> Result<ReadEnd, Error> {
-        self.search_end(|_| false).await
-    }
-
-    /// Searches for the end, with retries. If too few bookies respond but `is_known_enough` accepts what is known,
-    /// returns the highest entry that is known to be confirmed.
-    pub(crate) async fn search_end(
-        &self,
-        is_known_enough: impl Fn(&Self) -> bool,
-    ) -> Result<ReadEnd, Error> {
         let mut retries = Retries::new(self);
         loop {
-            match self.connections.runtime().run(self.find_read_end(&is_known_enough)).await {
-                Err(error) if error.is_temporary() && is_known_enough(self) => {
-                    let last = self.known_end().last;
-                    return Ok(ReadEnd { last, has_unconfirmed: false, may_be_incomplete: true });
-                }
+            match self.read_end().await {
+                Ok(end) => return Ok(end),
                 Err(error) => retries.after(error).await?,
-                found => return found,
             }
+        }
+    }
+
+    /// Returns how far a read from the entry `from` can go, with the retries of a read.
+    ///
+    /// Suppose that `from` is 50, and that only one of three bookies responds, with the last add confirmed 79. That does
+    /// not tell where the ledger ends, but the read can deliver the entries up to 79 before it asks again.
+    pub(crate) async fn search_end(&self, from: EntryId) -> Result<ReadEnd, Error> {
+        let mut retries = Retries::new(self);
+        loop {
+            let error = match self.read_end_by(EndSearch::From(from)).await {
+                Ok(end) => return Ok(end),
+                Err(error) => error,
+            };
+            let can_begin = self.is_confirmed_or_closed(Some(from));
+            if error.is_temporary() && can_begin {
+                let last = self.known_end().last;
+                return Ok(ReadEnd { last, has_unconfirmed: false, may_be_incomplete: true });
+            }
+            retries.after(error).await?;
         }
     }
 
@@ -130,12 +139,8 @@ impl LedgerReader {
     ///   no entry after 79 can have been confirmed.
     /// * It stays at 79 without that proof, for example after a crash of the writer. The read may be incomplete.
     ///
-    /// The check for the second outcome can take as long as the `add` deadline. It is skipped if `is_known_enough`
-    /// returns true after the polling.
-    async fn find_read_end(
-        &self,
-        is_known_enough: impl Fn(&Self) -> bool,
-    ) -> Result<ReadEnd, Error> {
+    /// The check for the second outcome can take as long as the `add` deadline. A brief search skips it.
+    async fn find_read_end(&self, search: EndSearch) -> Result<ReadEnd, Error> {
         let has_current_metadata = self.refresh_metadata().await?;
         self.refresh_last_confirmed(None).await?;
         // At least one bookie of every ack quorum has responded. So this is an upper bound for the entries that were
@@ -144,7 +149,12 @@ impl LedgerReader {
 
         self.poll_until_confirmed(last_written, has_current_metadata).await?;
         let mut has_all_confirmed = self.is_confirmed_or_closed(last_written);
-        if !has_all_confirmed && !is_known_enough(self) {
+        let is_thorough = match search {
+            EndSearch::Brief => false,
+            EndSearch::Thorough => true,
+            EndSearch::From(entry) => !self.is_confirmed_or_closed(Some(entry)),
+        };
+        if !has_all_confirmed && is_thorough {
             let is_writer_slow =
                 self.is_writer_only_slow(last_written, has_current_metadata).await?;
             // That check has asked the bookies again, so the last add confirmed may have advanced.

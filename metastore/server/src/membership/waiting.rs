@@ -39,37 +39,51 @@ struct WaitingService {
     member: WaitingMember,
     endpoint: Endpoint,
     started_at: Instant,
-    is_founder: Arc<Notify>,
+    /// Is notified when `inkfast metastore init` chooses this member to found the cluster.
+    told_to_found: Arc<Notify>,
 }
 
 /// Waits until a cluster responds at the addresses to join, or until an admin makes this member found one. The listen
 /// address is free again afterwards.
 pub(super) async fn wait_for_cluster(config: &Config) -> Result<Bootstrap, Error> {
-    // The id lasts only for this wait, so a request that was meant for an earlier process is refused.
-    let MemberIdentity { cluster, id, reset_key } = MemberIdentity::new(NO_CLUSTER);
-    let listen = config.listen.clone();
-    let server = ServerConfig { listen, instance: id, cluster, reset_key, roles: &[Role::Admin] };
-    let endpoint = Endpoint::server(&config.net, &config.identity, server).await?;
+    let service = WaitingService::listen(config).await?;
+    let endpoint = service.endpoint.clone();
+    let told_to_found = Arc::clone(&service.told_to_found);
+    let mut other_members = config.join.clone();
+    other_members.retain(|address| *address != service.member.address);
 
-    let address = config.advertise.clone().unwrap_or_else(|| endpoint.local_addr().to_string());
-    let others = config.join.iter().filter(|other| **other != address).cloned().collect();
-    let is_founder = Arc::new(Notify::new());
-    let member = WaitingMember { address, join: config.join.clone(), seeker: None };
-    let service = WaitingService {
-        member,
-        endpoint: endpoint.clone(),
-        started_at: Instant::now(),
-        is_founder: Arc::clone(&is_founder),
-    };
-
+    // If both happen at once, joining wins, so that no second cluster is founded beside one that exists.
     let bootstrap = tokio::select! {
         biased;
-        found = find_cluster(config, others) => found.map(|cluster| Bootstrap::Join { cluster }),
-        () = is_founder.notified() => Ok(Bootstrap::NewCluster),
+        found = find_cluster(config, other_members) => found.map(|cluster| Bootstrap::Join { cluster }),
+        () = told_to_found.notified() => Ok(Bootstrap::NewCluster),
         () = serve(endpoint.clone(), service) => unreachable!("only this function closes the endpoint"),
     };
     endpoint.close("the member no longer waits for a cluster").await;
     bootstrap
+}
+
+impl WaitingService {
+    /// Listens for admins at the member's address, as a server without a cluster.
+    async fn listen(config: &Config) -> Result<Self, Error> {
+        // The id lasts only for this wait, so a request that was meant for an earlier process is refused.
+        let identity = MemberIdentity::new(NO_CLUSTER);
+        let server = ServerConfig {
+            listen: config.listen.clone(),
+            instance: identity.id,
+            cluster: NO_CLUSTER,
+            reset_key: identity.reset_key,
+            roles: &[Role::Admin],
+        };
+        let endpoint = Endpoint::server(&config.net, &config.identity, server).await?;
+        let address = config.advertise.clone().unwrap_or_else(|| endpoint.local_addr().to_string());
+        Ok(Self {
+            member: WaitingMember { address, join: config.join.clone(), seeker: None },
+            endpoint,
+            started_at: Instant::now(),
+            told_to_found: Arc::new(Notify::new()),
+        })
+    }
 }
 
 /// Waits until the members at these addresses have a leader, and returns the id of their cluster.
@@ -114,7 +128,7 @@ impl Service for WaitingService {
         stream.sender.finish();
         if request.kind == KIND_FOUND {
             tracing::info!(admin = %peer.name, "creating a new cluster");
-            self.is_founder.notify_one();
+            self.told_to_found.notify_one();
         }
     }
 }
