@@ -76,8 +76,6 @@ spec:
               for member in inkfast-metastore-{0,1,2}.inkfast-metastore.$NAMESPACE.svc:7000; do
                 [ "$member" = "$address" ] || join+=(--join "$member")
               done
-              # Scripts for 0.1.7 create this file in place of `inkfast metastore init`.
-              if [ -e /var/lib/inkfast/bootstrap ]; then rm /var/lib/inkfast/bootstrap && join=(); fi
               # The operator puts this directory here after `metastore recover`: see bookie/docs/containers.md.
               if [ -e /var/lib/inkfast/metastore-recovered ]; then
                 mv -T --backup=numbered /var/lib/inkfast/metastore-recovered /var/lib/inkfast/metastore || exit

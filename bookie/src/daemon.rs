@@ -103,7 +103,7 @@ impl Bookie {
     /// Does the work of `start_with`: claims, opens and checks the directories, starts all tasks, and then waits for
     /// the first registration.
     async fn start_all(mut config: Config, options: Options) -> Result<Self, Error> {
-        check_addresses(&mut config).await?;
+        check_addresses(&config).await?;
         config.rack = config.rack.as_deref().and_then(rack_label);
         let process = Uuid::new_v4();
         let metastore = Endpoint::client(&config.net, &config.identity, process, None)?;
@@ -397,9 +397,9 @@ fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Tas
     tasks
 }
 
-/// Drops advertised wildcards. Fails if others cannot use the bookie's addresses, and warns if only its own machine can.
-async fn check_addresses(config: &mut Config) -> Result<(), Error> {
-    config.advertise = check_listen_address(&config.net, &config.listen, &config.advertise).await?;
+/// Fails if others cannot use the bookie's addresses, and warns if only its own machine can.
+async fn check_addresses(config: &Config) -> Result<(), Error> {
+    check_listen_address(&config.net, &config.listen, &config.advertise).await?;
     if let Some(warning) = loopback_warning(&config.net, &config.listen, &config.advertise).await {
         tracing::warn!("{warning}");
     }

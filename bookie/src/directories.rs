@@ -186,33 +186,28 @@ impl LedgerDirectories {
     /// Returns the store of a ledger, to write there. Assigns one to a ledger that has none.
     ///
     /// Refuses a ledger that may be in an unavailable directory, or whose id another ledger has here.
-    pub(crate) async fn assign(
-        &self,
-        ledger: impl Into<LedgerIdentity>,
-    ) -> Result<LedgerStore, Refusal> {
-        let ledger = ledger.into();
-        let store = if self.is_single() {
-            self.ledger_store(0, None)
-        } else {
-            // Concurrent requests for a ledger share one cell, so they all get the directory that the first one picks.
-            let assignment = self.0.assignments.lock().hold(ledger.id);
-            let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger.id)).await?;
-            self.ledger_store(number, Some(assignment))
-        };
-        // This refuses the ledger if the store has another one with the same id.
+    pub(crate) async fn assign(&self, ledger: LedgerIdentity) -> Result<LedgerStore, Refusal> {
+        let store = self.assign_by_id(ledger.id).await?;
         store.verify(ledger).await?;
         Ok(store)
+    }
+
+    /// Like [`assign`](Self::assign), for whichever ledger has an id.
+    pub(crate) async fn assign_by_id(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
+        if self.is_single() {
+            return Ok(self.ledger_store(0, None));
+        }
+        // Concurrent requests for a ledger share one cell, so they all get the directory that the first one picks.
+        let assignment = self.0.assignments.lock().hold(ledger);
+        let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger)).await?;
+        Ok(self.ledger_store(number, Some(assignment)))
     }
 
     /// Returns the store of a ledger, to read there. An unknown ledger has none: any healthy store
     /// can answer for it.
     ///
     /// Refuses the same ledgers as [`assign`](Self::assign).
-    pub(crate) async fn find(
-        &self,
-        ledger: impl Into<LedgerIdentity>,
-    ) -> Result<LedgerStore, Refusal> {
-        let ledger = ledger.into();
+    pub(crate) async fn find(&self, ledger: LedgerIdentity) -> Result<LedgerStore, Refusal> {
         let store = self.find_by_id(ledger.id).await?;
         store.verify(ledger).await?;
         Ok(store)
@@ -220,7 +215,7 @@ impl LedgerDirectories {
 
     /// Returns the store that has records of a ledger, or may have. If there is none, returns the store that a new
     /// ledger would get, without assigning it.
-    async fn find_by_id(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
+    pub(crate) async fn find_by_id(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
         if self.is_single() {
             return Ok(self.ledger_store(0, None));
         }
@@ -247,7 +242,7 @@ impl LedgerDirectories {
 
     /// Returns whether there are records of a ledger, or may be.
     pub(crate) async fn knows(&self, ledger: LedgerId) -> bool {
-        match self.find(ledger).await {
+        match self.find_by_id(ledger).await {
             Ok(store) => match store.status(ledger).await {
                 Ok(status) => status.last.is_some() || status.fenced,
                 Err(_) => true,

@@ -75,7 +75,7 @@ impl Service for BookieService {
                     respond(stream, kind::INSPECTION, bookie.inspect(&frame).await).await
                 }
                 kind::READ_MIRROR if is_admin => bookie.send_mirror(&frame, stream).await,
-                kind::LIST_HOLDINGS if !self.is_standby || is_admin => {
+                kind::LIST_HOLDINGS if is_admin => {
                     respond(stream, kind::HOLDINGS, bookie.holdings(&frame).await).await
                 }
                 // A bookie on standby still waits for the metastore, and knows no ACLs. It serves only the admin

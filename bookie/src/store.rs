@@ -294,9 +294,6 @@ impl Store {
     /// Fails with [`OtherWriter`](Refusal::OtherWriter) if the store has another ledger with the same id. Every request
     /// and deletion passes this, except for adds, whose writer the gate compares.
     pub(crate) async fn verify(&self, ledger: LedgerIdentity) -> Result<(), Refusal> {
-        if ledger.creation.is_none() {
-            return Ok(());
-        }
         match self.status(ledger.id).await {
             Err(Refusal::Deleted) => Ok(()),
             status => ledger.check(status?.writer),

@@ -138,12 +138,6 @@ impl Log {
         Ok(LogWriter { writer, runtime: Arc::clone(&self.runtime) })
     }
 
-    /// The former name of [`take_over`](Self::take_over).
-    #[deprecated = "use `take_over`"]
-    pub fn writer(&self) -> Result<LogWriter, Error> {
-        self.take_over()
-    }
-
     /// [Waits](crate::Log::campaign) until the log has no leader, and takes it over.
     pub fn campaign(&self, announcement: impl Into<Bytes>) -> Result<LogWriter, Error> {
         let writer = self.runtime.block_on(self.log.campaign(announcement))?;
@@ -227,12 +221,6 @@ impl LogWriter {
     /// is still the log's writer.
     pub fn ensure_linearizable(&self) -> Result<u64, Error> {
         self.runtime.block_on(self.writer.ensure_linearizable())
-    }
-
-    /// The former name of [`ensure_linearizable`](Self::ensure_linearizable).
-    #[deprecated = "use `ensure_linearizable`"]
-    pub fn current(&self) -> Result<u64, Error> {
-        self.ensure_linearizable()
     }
 
     /// Returns whether the writer [has terminated](crate::LogWriter::is_closed), for any reason.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::TryFutureExt;
 use futures::future::join_all;
 use inkfast_catalog::{Catalog, rack_label};
-use inkfast_metastore::validation::usable_addresses;
+use inkfast_metastore::validation::check_address;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::messages::{GetLoad, Load, kind};
 use inkfast_protocol::{
@@ -106,14 +106,13 @@ impl Client {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
-        let (addresses, address_errors) = usable_addresses(&config.metastore)?;
-        for error in address_errors {
-            tracing::warn!(%error, "metastore address ignored");
+        for address in &config.metastore {
+            check_address(address)?;
         }
 
         let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
         let endpoint = adapt(endpoint.with_loss_limit(config.budgets.loss_limit));
-        let store = RemoteMetastore::new(&endpoint, addresses, config.deadlines.metastore);
+        let store = RemoteMetastore::new(&endpoint, config.metastore, config.deadlines.metastore);
 
         // The response is not needed. The request shows that the metastore is reachable and accepts this client.
         store.cluster().await?;

@@ -177,7 +177,7 @@
 //! - **Names.** The name of a new cursor has 1 to 999 bytes, without control characters. The name of a ledger's owner
 //!   has at most 255 bytes. The names of a log's properties count towards their limit of 16 KiB.
 //! - **Lost entries.** A ledger can record about 5,000 ranges of lost entries, which count towards its custom metadata.
-//! - **Files.** A configuration or PEM file has at most 4 MiB, in UTF-8 or UTF-16.
+//! - **Files.** A configuration or PEM file has at most 4 MiB, in UTF-8, or in UTF-16 with a byte order mark.
 //! - **Connections.** A daemon accepts 64 connections for health checks. A bookie accepts 1,024 connections from other
 //!   bookies, and each of those may open three, which limits a cluster to about 340 bookies.
 //!
@@ -209,7 +209,6 @@ pub use log::{
 pub mod admin {
     pub use inkfast_protocol::ForcedEnd;
     pub use inkfast_protocol::lost::{LostEntries, LostRange};
-    pub use inkfast_protocol::repair::Impact;
 
     pub use crate::ledger::recover::forced_end::Remains;
 }
@@ -228,26 +227,6 @@ pub mod internal {
     pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
     pub use crate::runtime::start_runtime;
 }
-
-// Earlier releases exported these names at the crate root.
-#[doc(hidden)]
-pub use admin::{ForcedEnd, Impact, Remains};
-#[doc(hidden)]
-pub use inkfast_catalog as catalog;
-#[doc(hidden)]
-pub use ledger::{
-    BookieId, CreateOptions, Entry, EntryAppend, EntryId, Fragment, LedgerId, LedgerMetadata,
-    LedgerReader, LedgerState, LedgerWriter, RecoveryError, Refusal, UnreadableEntry,
-};
-
-/// The former name of [`LedgerState`].
-#[deprecated = "use `ledger::LedgerState`"]
-#[doc(hidden)]
-pub type State = LedgerState;
-/// The former name of [`UnreadableEntry`].
-#[deprecated = "use `ledger::UnreadableEntry`"]
-#[doc(hidden)]
-pub type Lost = UnreadableEntry;
 
 #[cfg(feature = "blocking")]
 pub mod blocking;

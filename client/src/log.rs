@@ -173,12 +173,6 @@ impl Log {
             .map_err(|error| self.error(error))
     }
 
-    /// The former name of [`take_over`](Self::take_over).
-    #[deprecated = "use `take_over`"]
-    pub async fn writer(&self) -> Result<LogWriter, Error> {
-        self.take_over().await
-    }
-
     /// Watches the log's writer. The stream yields the current state and then each change: a takeover, the
     /// start or end of an announcement, or the deletion of the log. Rapid changes may be coalesced into the
     /// last one.

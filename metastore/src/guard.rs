@@ -71,21 +71,11 @@ pub trait Guard: Debug + Send + Sync {
     }
 
     /// Returns the reason if a permitted transaction has to wait, even that of an admin. The caller then gets
-    /// [`Error::Unavailable`](crate::Error::Unavailable), which all releases retry.
+    /// [`Error::Unavailable`](crate::Error::Unavailable), which clients retry.
     fn defer(
         &self,
         _caller: &PeerName,
         _transaction: &Transaction,
-        _read: &ReadKey<'_>,
-    ) -> Result<Option<String>, StateError> {
-        Ok(None)
-    }
-
-    /// Like [`defer`](Self::defer), for a permitted read of a single key.
-    fn defer_read(
-        &self,
-        _caller: &PeerName,
-        _found: &KeyValue,
         _read: &ReadKey<'_>,
     ) -> Result<Option<String>, StateError> {
         Ok(None)

@@ -167,12 +167,12 @@ impl RemoteMetastore {
         self.leader.members.configured.iter().map(|member| member.address().to_owned()).collect()
     }
 
-    /// Returns the release of the member at an address, such as `0.1.3`. Returns `None` if the member
-    /// runs an earlier release, or cannot be reached within 2 s.
+    /// Returns the release of the member at an address, such as `0.2.0`. Returns `None` if the member
+    /// cannot be reached within 2 s.
     pub async fn release(&self, address: &str) -> Option<String> {
         let member = self.leader.members.all().into_iter().find(|it| it.address() == address)?;
         let connection = timeout(STATUS_TIMEOUT, member.connection()).await.ok()?.ok()?;
-        connection.release().map(str::to_owned)
+        Some(connection.release().to_owned())
     }
 
     /// Returns each member's address with its status, or with an error if it did not respond within

@@ -71,8 +71,8 @@ pub fn apply(
     // The time of the state never goes back, even if a command has an earlier time than its predecessor.
     let time_ms = time_ms.max(counters.time_ms);
     counters.time_ms = time_ms;
-    // `operations` is the highest version of any applied operation. It stays unset for version 1, because members of
-    // the first release do not know it, and all members must have identical rows.
+    // `operations` is the highest version of any applied operation. It stays unset for version 1, because all
+    // members must have identical rows, whichever release has applied an entry.
     if operation.version() > 1 {
         counters.operations = counters.operations.max(operation.version());
     }

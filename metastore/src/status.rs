@@ -18,7 +18,7 @@ pub struct MemberStatus {
     /// The Raft term, which increases with each election.
     pub term: u64,
     /// The leader of that term, if a majority has recently acknowledged it and this member has
-    /// recently heard from it. Earlier releases name the last leader that they knew.
+    /// recently heard from it.
     pub leader: Option<Uuid>,
     /// The index of the last entry in the Raft log, or `None` if the log is empty.
     pub log: Option<u64>,
@@ -32,10 +32,9 @@ pub struct MemberStatus {
     /// cluster.
     pub members: Vec<MemberInfo>,
     /// Problems that need an operator's attention, as sentences: high latency to a member, or a
-    /// nearly full disk. Earlier releases report none.
+    /// nearly full disk.
     pub warnings: Vec<String>,
-    /// When the member's certificate expires, as Unix time in milliseconds. Earlier releases do not
-    /// report it.
+    /// When the member's certificate expires, as Unix time in milliseconds.
     pub certificate_ends_at_ms: Option<u64>,
 }
 
@@ -45,17 +44,17 @@ pub struct MemberStatus {
 pub struct MemberReport {
     /// The member's status.
     pub status: MemberStatus,
-    /// The member's release, such as `0.1.3`. Earlier releases do not report it.
+    /// The member's release, such as `0.2.0`.
     pub release: Option<String>,
     /// Why the member is not ready, as a clause such as "no contact with a leader". A member is ready
     /// if it is a voter, is in contact with a leader that has a majority, and has caught up with the
-    /// committed log. Earlier releases report no reason.
+    /// committed log.
     pub not_ready: Option<String>,
-    /// The state of the member's certificate. The first releases do not report it.
+    /// The state of the member's certificate.
     pub certificate: Option<CertificateState>,
     /// The member's rack, if it has a label.
     pub rack: Option<String>,
-    /// The size of the member's file system. Earlier releases do not report it.
+    /// The size of the member's file system.
     pub capacity_bytes: Option<u64>,
     /// The free space on it.
     pub free_bytes: Option<u64>,

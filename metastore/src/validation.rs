@@ -61,29 +61,6 @@ pub fn check_address(address: &str) -> Result<(), Error> {
     }
 }
 
-/// Returns the valid addresses of a list of members, and an error for each of the others. Removes
-/// surrounding spaces, and adds missing brackets to IPv6 addresses. Fails if all are invalid.
-pub fn usable_addresses(list: &[String]) -> Result<(Vec<String>, Vec<Error>), Error> {
-    let mut usable = Vec::new();
-    let mut errors = Vec::new();
-    for address in list.iter().map(|address| address.trim()) {
-        // For example, `::1:7000` becomes `[::1]:7000`.
-        let address = match address.rsplit_once(':') {
-            Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
-            _ => address.to_owned(),
-        };
-        match check_address(&address) {
-            Ok(()) => usable.push(address),
-            Err(error) => errors.push(error),
-        }
-    }
-
-    match errors.first() {
-        Some(error) if usable.is_empty() => Err(error.clone()),
-        _ => Ok((usable, errors)),
-    }
-}
-
 /// Accepts a name, an IPv4 address, or an IPv6 address in brackets.
 fn is_host(host: &str) -> bool {
     let inside = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -189,14 +166,5 @@ mod tests {
         for bad in ["", "m", "m:", ":80", "m:0", "m:65536", "::1:80", "[m]:80", "m m:80", &long] {
             assert!(check_address(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn invalid_addresses_are_skipped_unless_all_are_invalid() {
-        let list = ["a:1", "", "spare", "a:0", " a:2 ", "::1:7000"].map(str::to_owned);
-        let (usable, skipped) = usable_addresses(&list).unwrap();
-        assert_eq!(usable, ["a:1", "a:2", "[::1]:7000"]);
-        assert_eq!(skipped.len(), 3);
-        assert!(usable_addresses(&list[1..4]).is_err());
     }
 }

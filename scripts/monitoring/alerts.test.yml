@@ -54,22 +54,6 @@ tests:
       - eval_time: 8m
         alertname: InkfastProblems
         exp_alerts: []
-  - name: members of an earlier release report problems
-    interval: 1m
-    input_series:
-      - series: 'inkfast_cluster_problems{instance="m1"}'
-        values: 1x10
-    alert_rule_test:
-      - eval_time: 5m
-        alertname: InkfastProblems
-        exp_alerts:
-          - exp_labels: {severity: critical}
-            exp_annotations:
-              summary: The cluster is unhealthy
-              description: Run `inkfast status`, which prints one line per problem.
-      - eval_time: 10m
-        alertname: InkfastHealthUnknown
-        exp_alerts: []
   - name: a warning does not make the cluster unhealthy
     interval: 1m
     input_series:
@@ -133,19 +117,17 @@ tests:
         values: 0 stale
       - series: 'inkfast_cluster_unhealthy{namespace="prod",instance="m1"}'
         values: 0 stale _x7 0x11
-      - series: 'inkfast_cluster_problems{namespace="prod",instance="m1"}'
-        values: 0 stale _x7 0x11
-      - series: 'inkfast_cluster_problems{namespace="earlier-release",instance="m1"}'
+      - series: 'inkfast_cluster_unhealthy{namespace="retired",instance="m1"}'
         values: 0 stale
     promql_expr_test:
       - expr: count by (namespace) (ALERTS{alertname="InkfastHealthUnknown",alertstate="firing"})
         eval_time: 6m
         exp_samples:
           - {labels: '{namespace="prod"}', value: 1}
-          - {labels: '{namespace="earlier-release"}', value: 1}
+          - {labels: '{namespace="retired"}', value: 1}
       - expr: count by (namespace) (ALERTS{alertname="InkfastHealthUnknown"})
         eval_time: 20m
-        exp_samples: [{labels: '{namespace="earlier-release"}', value: 1}]
+        exp_samples: [{labels: '{namespace="retired"}', value: 1}]
   - name: the only cluster raises one alert before its first report, and one after its last
     interval: 1m
     input_series:
@@ -364,24 +346,6 @@ tests:
       - eval_time: 130m
         alertname: InkfastCertificateEnds
         exp_alerts: []
-  - name: a daemon of an earlier release has a certificate for thirty days and a minute
-    interval: 1m
-    input_series:
-      - series: 'inkfast_certificate_end_timestamp_seconds{instance="b1"}'
-        values: 2592060x2
-    alert_rule_test:
-      - eval_time: 0m
-        alertname: InkfastCertificateEnds
-        exp_alerts: []
-      - eval_time: 2m
-        alertname: InkfastCertificateEnds
-        exp_alerts:
-          - exp_labels: {severity: warning, instance: b1}
-            exp_annotations:
-              summary: The certificate of b1 expires in 29d 23h 59m 0s
-              description: >
-                Renew it with `inkfast certs renew`, and copy it to the server. Once the certificate has
-                expired, new connections to the server fail.
   - name: a new certificate is rejected
     interval: 1m
     input_series:

@@ -13,10 +13,7 @@ groups:
           summary: "{{ $labels.instance }} is down or unreachable"
           description: Restart the server. If its disk is lost, see bookie/docs/disaster-recovery.md.
       - alert: InkfastProblems
-        # Members of earlier releases export only inkfast_cluster_problems.
-        expr: >
-          (max by (cluster, namespace, job) (inkfast_cluster_unhealthy)
-          or max by (cluster, namespace, job) (inkfast_cluster_problems)) > 0
+        expr: max by (cluster, namespace, job) (inkfast_cluster_unhealthy) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -52,10 +49,9 @@ groups:
         # The first part finds each cluster that has stopped reporting within the last day, so silence it for a day when
         # you retire a cluster. The second part holds if no cluster has reported in that time.
         expr: >
-          (count by (cluster, namespace, job)
-          (max_over_time(inkfast_cluster_unhealthy[1d]) or max_over_time(inkfast_cluster_problems[1d]))
-          unless count by (cluster, namespace, job) (inkfast_cluster_unhealthy or inkfast_cluster_problems))
-          or (absent_over_time(inkfast_cluster_unhealthy[1d]) and absent_over_time(inkfast_cluster_problems[1d]))
+          (count by (cluster, namespace, job) (max_over_time(inkfast_cluster_unhealthy[1d]))
+          unless count by (cluster, namespace, job) (inkfast_cluster_unhealthy))
+          or absent_over_time(inkfast_cluster_unhealthy[1d])
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -126,10 +122,9 @@ groups:
             drain it.
       - alert: InkfastCertificateEnds
         # Renewal is due in the last third of a certificate's life, and at most 30 days before it expires.
-        # Daemons of earlier releases do not export that time.
         expr: >
-          inkfast_certificate_end_timestamp_seconds - time() < 30 * 86400
-          unless inkfast_certificate_renewal_timestamp_seconds > time()
+          inkfast_certificate_end_timestamp_seconds - time()
+          and inkfast_certificate_renewal_timestamp_seconds <= time()
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

@@ -23,7 +23,6 @@ mod deadlines;
 mod denials;
 mod ensemble_changes;
 mod events;
-mod hidden_api;
 mod ledger_writers;
 mod ledgers;
 mod log_names;

@@ -53,7 +53,13 @@ impl TestBookie {
     async fn writer(&self) -> AddStream {
         let writer = Some(Uuid::from_u128(1).as_bytes().to_vec());
         let fragment = Some(FragmentDescriptor::default());
-        let open = OpenSession { ledger: LEDGER, writer, fragment, ..OpenSession::default() };
+        let open = OpenSession {
+            ledger: LEDGER,
+            writer,
+            fragment,
+            resumes_at: Some(0),
+            ..OpenSession::default()
+        };
         let session = Bytes::copy_from_slice(&encode_session(0));
         let frames = [
             Frame::message(kind::OPEN_SESSION, &open),
@@ -92,7 +98,8 @@ impl AddStream {
 }
 
 fn tail(credit: u64) -> OpenTail {
-    OpenTail { ledger: LEDGER, stripes: 1, credit, ..OpenTail::default() }
+    let creation = Uuid::from_u128(1).as_bytes().to_vec();
+    OpenTail { ledger: LEDGER, creation, stripes: 1, credit, ..OpenTail::default() }
 }
 
 fn number(kind: u8, number: u64) -> Frame {

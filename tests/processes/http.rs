@@ -20,7 +20,7 @@ fn records_are_served_only_with_the_option() {
 
     let (status, why) = get(&closed, "/records?name=orders");
     assert!(status == 403 && why.contains("--http-records"), "{status} {why}");
-    for path in ["/", "/status", "/metrics", "/loads", "/logs", "/log"] {
+    for path in ["/", "/status", "/metrics", "/log"] {
         let (status, body) = get(&closed, &format!("{path}?name=orders"));
         assert!(status == 200 && !body.contains("secret"), "{path}: {status} {body}");
     }
@@ -53,8 +53,11 @@ fn a_members_console_reads_from_the_bookies() {
     let mut cluster = Cluster::start(2);
     let http = restart_with_http(&mut cluster.metastore, &[]);
     wait_until("both bookies report their load", || {
-        let loads: Value = serde_json::from_str(&get(&http, "/loads").1).unwrap_or_default();
-        cluster.bookies.iter().all(|it| loads[it.id.as_deref().unwrap()]["adds"].is_u64())
+        cluster.bookies.iter().all(|bookie| {
+            let path = format!("/bookie?id={}", bookie.id.as_deref().unwrap());
+            let details: Value = serde_json::from_str(&get(&http, &path).1).unwrap_or_default();
+            details["load"].is_object()
+        })
     });
 }
 
@@ -69,9 +72,12 @@ fn idle_and_slow_connections_do_not_starve_the_probes() {
         stream.write_all(sent.as_bytes()).unwrap();
         stream
     };
-    for sent in
-        ["", "GET / HTTP/1.1\r\nHo", "GET /status HTTP/1.1\r\n\r\n", "GET /logs HTTP/1.1\r\n\r\n"]
-    {
+    for sent in [
+        "",
+        "GET / HTTP/1.1\r\nHo",
+        "GET /status HTTP/1.1\r\n\r\n",
+        "GET /log?name=a HTTP/1.1\r\n\r\n",
+    ] {
         // More than the server's limit.
         let streams: Vec<_> = (0..150).map(|_| connect(sent)).collect();
         assert_eq!(get(&http, "/healthz").0, 200);

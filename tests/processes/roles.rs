@@ -65,7 +65,10 @@ fn a_bookie_with_a_renamed_certificate_needs_to_be_accepted() {
 fn a_metastore_member_may_read_from_a_bookie_but_not_add_or_fence() {
     let cluster = Cluster::start(3);
     let ledger = cluster.cli.write(&["--leave-open", "--ack-quorum", "3"], lines(0..10));
-    let ledger = ledger.parse().unwrap();
+    let id: inkfast::ledger::LedgerId = ledger.parse().unwrap();
+    let library = cluster.library();
+    let writer = library.run(library.client().ledger_metadata(id)).unwrap().writer;
+    let (ledger, creation) = (id.get(), || writer.0.as_bytes().to_vec());
     let certs = cluster.home().join("certs");
     let identity = Identity::load(&certs, Role::Metastore, None).unwrap();
     Library::new(certs, Vec::new()).run(async {
@@ -81,11 +84,15 @@ fn a_metastore_member_may_read_from_a_bookie_but_not_add_or_fence() {
             response.unwrap().unwrap().unwrap()
         };
         let read = |fence| {
-            Frame::message(kind::READ, &Read { ledger, entries: vec![0], fence, ..Read::default() })
+            Frame::message(
+                kind::READ,
+                &Read { ledger, entries: vec![0], fence, creation: creation(), ..Read::default() },
+            )
         };
         let status =
-            |fence| Frame::message(kind::FENCE, &Fence { ledger, fence, ..Fence::default() });
-        let add = OpenSession { ledger, ..OpenSession::default() };
+            |fence| Frame::message(kind::FENCE, &Fence { ledger, fence, creation: creation() });
+        let add =
+            OpenSession { ledger, original_writer: Some(creation()), ..OpenSession::default() };
         for change in [read(true), status(true), Frame::message(kind::OPEN_SESSION, &add)] {
             let response = ask(change).await;
             let refused = match response.kind {

@@ -17,8 +17,6 @@ Permissions = dict[str, list[Literal["read", "write", "delete"]]]
 # This log has ledger 0. Only its owner and the archiver may read it.
 FIRST_LOG = "payroll"
 FIRST_LOG_OWNER = "accounting"
-# Clients up to this release probe a failed bookie by asking it about ledger 0.
-LAST_RELEASE_THAT_PROBES_LEDGER_0 = (0, 1, 5)
 
 # The audit log has allowed changes at the level INFO, and all kinds of denial at the level WARN.
 DENIAL = re.compile(r" WARN .*inkfast_audit: ")
@@ -35,8 +33,6 @@ class Identity:
     namespace_grants: Permissions = field(default_factory=dict)
     # The permissions that the program lacks, and tries to use on purpose.
     intended_denials: Permissions = field(default_factory=dict)
-    # Whether only processes of the earlier release use this certificate.
-    is_old: bool = False
 
 
 class Access:
@@ -51,14 +47,10 @@ class Access:
         # The number of intended denials of each client.
         self.denials: Counter[str] = Counter()
         self._acls: object = None
-        self._old_clients_probe_ledger_0 = False
         self._checked_bytes: dict[Daemon, int] = {}
 
     async def set_up(self) -> None:
         """Follows bookie/docs/security.md in a cluster that has no logs yet, and writes the first log."""
-        if not self.cluster.is_upgraded:
-            version = await self.cluster.installed_version()
-            self._old_clients_probe_ledger_0 = version <= LAST_RELEASE_THAT_PROBES_LEDGER_0
         await self.cluster.run("access", "close", "--force")
         await for_each(self.identities.values(), self._grant)
         self._acls = await self.cluster.query("access", "list")
@@ -117,19 +109,14 @@ class Access:
     def _check_denial(self, daemon: Daemon, line: str) -> None:
         if match := MISSING_PERMISSION.search(line):
             client, permission, log = match.groups()
-            if self._is_intended(daemon, client, permission, log):
+            if self._is_intended(client, permission, log):
                 self.denials[client] += 1
                 return
         raise Failure(f"{daemon.name} has logged an unintended denial: {line}")
 
-    def _is_intended(self, daemon: Daemon, client: str, permission: str, log: str) -> bool:
+    def _is_intended(self, client: str, permission: str, log: str) -> bool:
         identity = self.identities.get(client)
-        if identity is None:
-            return False
-        if permission in identity.intended_denials.get(log, []):
-            return True
-        is_probe = daemon.kind == "bookie" and permission == "read" and log == FIRST_LOG
-        return is_probe and identity.is_old and self._old_clients_probe_ledger_0
+        return identity is not None and permission in identity.intended_denials.get(log, [])
 
     def require_intended_denials(self) -> None:
         """Without this check, a new format of the audit log could hide all denials from the test."""

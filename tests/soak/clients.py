@@ -99,7 +99,7 @@ class Command(Client):
 
     def __init__(self, context: Context, name: str, grants: Permissions) -> None:
         super().__init__(context, name, grants)
-        self.old_identity = Identity(f"old-{name}", grants, is_old=True)
+        self.old_identity = Identity(f"old-{name}", grants)
 
     def identities(self) -> list[Identity]:
         if self.context.cluster.is_upgraded:

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import re
 import shutil
 import signal
 import socket
@@ -11,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from launcher.cluster import Cluster, Daemon, Kind
-from launcher.processes import DEADLINE, Failure, Supervisor, require, within
+from launcher.processes import DEADLINE, Supervisor, require, within
 
 from . import network
 from .progress import report
@@ -48,12 +47,6 @@ class SoakCluster(Cluster):
     @property
     def is_upgraded(self) -> bool:
         return self.installed == self.inkfast
-
-    async def installed_version(self) -> tuple[int, ...]:
-        output = await self.run("--version", command=self.installed)
-        if not (version := re.search(r"(\d+)\.(\d+)\.(\d+)", output)):
-            raise Failure(f"{self.installed} --version printed {output!r}")
-        return tuple(int(number) for number in version.groups())
 
     async def deploy(self, identities: list[str]) -> None:
         """Follows bookie/docs/deploy.md, with two bookies in each rack, and a third in the last one."""

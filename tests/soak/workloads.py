@@ -397,7 +397,7 @@ class Workloads:
         await self.set_policies()
 
     async def set_policies(self) -> None:
-        """The bookies of an earlier release would delete nothing by a policy that waits for an archiver."""
+        """No archiver runs before the upgrade, so a policy that waits for one would delete nothing until then."""
         cluster = self.context.cluster
         options = ["--yes", "--archived-by", "archiver"] if cluster.is_upgraded else ["--yes"]
         for log in self.busy_logs:

@@ -2,7 +2,7 @@
 //!
 //! One bookie does this for the cluster. It scans the metadata of all ledgers when it gets that role, when a rack or
 //! group becomes writable, and otherwise rarely. Only its writer can move the fragment that is being written. A log
-//! is also asked to roll, because writers up to 0.1.7 do not move, and a roll can reorder a striped ensemble.
+//! is also asked to roll, because a roll can reorder a striped ensemble.
 //!
 //! A fragment moves only if all its bookies are running. Without a rack rule, they must also all have a rack label, so
 //! a cluster can be labelled during a rolling restart.
@@ -81,14 +81,11 @@ pub async fn run(planner: Planner, bookie: BookieId) {
     }
 }
 
-/// Returns whether a bookie corrects the placement: it has the highest id among the running bookies that can.
+/// Returns whether a bookie corrects the placement: it has the highest id among the running bookies.
 ///
-/// A bookie of 0.1.5 or earlier corrects only its share of the ledgers, so it is no candidate. If two bookies plan for
-/// one ledger, the metastore accepts one intent.
+/// If two bookies disagree about that and plan for one ledger, the metastore accepts one intent.
 fn is_scanner(roster: &Roster, bookie: BookieId) -> bool {
-    let candidates =
-        roster.select(|entry| entry.is_running && entry.registration.corrects_all_ledgers);
-    candidates.max() == Some(bookie)
+    roster.select(|entry| entry.is_running).max() == Some(bookie)
 }
 
 impl Due {
@@ -203,7 +200,7 @@ impl Corrections {
 /// Asks a log to end a segment, and returns whether it has.
 ///
 /// Bookies recover a segment whose request is pending and whose writer is not connected. That would also fence a
-/// live writer of an earlier release, so the request remains only if a rule is violated.
+/// writer that is only paused or cut off, so the request remains only if a rule is violated.
 async fn roll(
     catalog: &Catalog,
     name: &str,

@@ -226,7 +226,7 @@ impl Collector {
     /// Returns whether a store's records certainly belong to the deleted ledger, and not to another one with the same
     /// id.
     async fn is_same(&self, store: &Store, deleted: &DeletedLedger) -> (LedgerId, bool) {
-        let ledger = LedgerIdentity { id: deleted.ledger, creation: Some(deleted.writer) };
+        let ledger = LedgerIdentity { id: deleted.ledger, creation: deleted.writer };
         let verified = timeout(RESPONSE_TIMEOUT, store.verify(ledger)).await;
         let has_responded = matches!(verified, Ok(Ok(()) | Err(Refusal::OtherWriter)));
         if !has_responded {
@@ -238,7 +238,7 @@ impl Collector {
     /// Returns whether the bookie certainly has no record of a ledger, not even its tombstone.
     /// While that is uncertain, the writer of the ledger is refused anyway.
     async fn is_absent(&self, ledger: LedgerId) -> bool {
-        let Ok(store) = self.directories.find(ledger).await else { return false };
+        let Ok(store) = self.directories.find_by_id(ledger).await else { return false };
         store.presence(ledger).await == Ok(Presence::Absent)
     }
 
@@ -264,7 +264,7 @@ impl Collector {
 
     /// Writes the tombstone of a deleted ledger that the bookie has no record of.
     async fn refuse_late_adds(&self, ledger: LedgerId) -> Result<(), Refusal> {
-        let store = self.directories.assign(ledger).await?;
+        let store = self.directories.assign_by_id(ledger).await?;
         if store.presence(ledger).await? != Presence::Absent {
             return Ok(());
         }

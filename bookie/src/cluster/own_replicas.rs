@@ -118,7 +118,7 @@ impl OwnReplicas {
         let Some(mut record) = catalog.replica_record(self.bookie, ledger).await? else {
             return Ok(Completion::Final);
         };
-        let store = match self.directories.find(&known.value).await {
+        let store = match self.directories.find((&known.value).into()).await {
             // This bookie has another ledger with the same id. We mark the replica as incomplete, so that a repair can
             // move it to another bookie.
             Err(refusal @ Refusal::OtherWriter) => {
@@ -397,7 +397,7 @@ impl OwnReplicas {
     ///
     /// It reads them to find out. Entries that cannot be located do not count as corrupt.
     async fn corrupt(&self, ledger: LedgerId, entries: &[EntryId]) -> Vec<EntryId> {
-        let Ok(store) = self.directories.find(ledger).await else { return Vec::new() };
+        let Ok(store) = self.directories.find_by_id(ledger).await else { return Vec::new() };
         let located = store.locate(ledger, entries.to_vec()).await.unwrap_or_default();
         let runs = into_runs(located);
 
@@ -419,7 +419,7 @@ impl OwnReplicas {
     }
 
     pub(super) async fn store(&self, known: &VersionedLedger) -> Result<LedgerStore, Error> {
-        let found = self.directories.find(&known.value).await;
+        let found = self.directories.find((&known.value).into()).await;
         found.map_err(|refusal| not_examined(known.value.ledger, &refusal))
     }
 

@@ -301,7 +301,7 @@ impl OwnReplicas {
             // A move has no span if its source has left the ensemble's place, or the fragment can still grow.
             let Some(mut span) = planned_move.span(&metadata.value) else { continue };
             // We hold the assignment, so that the entries go to the directory whose room we check.
-            let assigned = self.directories.assign(&metadata.value).await;
+            let assigned = self.directories.assign((&metadata.value).into()).await;
             let store =
                 assigned.map_err(|refusal| not_examined(metadata.value.ledger, &refusal))?;
             let ensemble_size = metadata.value.replication.ensemble() as u64;

@@ -237,8 +237,7 @@ impl Registrar {
         Ok(())
     }
 
-    /// Returns whether this process wrote the registration. Older releases register even after a
-    /// newer process has replaced them.
+    /// Returns whether this process wrote the registration.
     fn is_own(&self, found: Option<Registration>) -> bool {
         found.is_some_and(|found| found.process == self.process.to_string())
     }

@@ -278,9 +278,11 @@ mod tests {
         assert!(gauge.admit(&writer, 600).is_ok());
         assert!(gauge.admit(&writer, 1).is_ok());
         assert!(gauge.admit(&writer, 1).is_err());
-        assert!(gauge.admit(&AddSource::Recovery, 300).is_ok());
-        assert!(gauge.admit(&AddSource::Recovery, 1).is_err());
-        assert!(gauge.admit(&AddSource::Recovery, 0).is_ok());
+        let recovery =
+            AddSource::Replica { id: WriterId(Uuid::from_u128(1)), fragment: bytes::Bytes::new() };
+        assert!(gauge.admit(&recovery, 300).is_ok());
+        assert!(gauge.admit(&recovery, 1).is_err());
+        assert!(gauge.admit(&recovery, 0).is_ok());
         measure(&[&gauge], Executor::Inline).await;
         assert!(gauge.admit(&writer, 1).is_ok());
     }

@@ -419,7 +419,7 @@ mod tests {
                 let disk = MemoryDisk::new();
                 format(&disk, dir, &identity([3, 4])).unwrap();
                 corruption(&disk);
-                // A missing copy is not corruption: older releases write none.
+                // A missing copy is not corruption: a directory of an early release has none.
                 let is_expected = bad == COPY && number == 3;
                 let found = read(&disk, dir).unwrap().unwrap().corruption;
                 let is_found = found.is_some_and(|found| found.contains(bad));

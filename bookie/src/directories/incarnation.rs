@@ -13,7 +13,7 @@
 //! | 4 | the CRC32C of all preceding bytes |
 //!
 //! The metastore knows the incarnation too. If the one in the directory is lower, the directory was rolled
-//! back. A corrupt or missing file therefore counts as 0. Older versions write the first 12 bytes only.
+//! back. A corrupt or missing file therefore counts as 0. A file of an early release has only the first 12 bytes.
 //!
 //! The rest distinguishes a restart from the start of a copy. The directory is locked while in use, so if this
 //! is the same file that a process wrote since the last boot, that process has exited. A copy has a different

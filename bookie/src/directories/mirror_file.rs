@@ -21,7 +21,6 @@ use inkfast_catalog::mirror::MirrorBatch;
 use inkfast_disk::{Disk, DiskFile};
 use prost::Message;
 
-/// Earlier releases ignore hidden files.
 const FILE: &str = ".mirror";
 const NEW_FILE: &str = ".mirror.new";
 const SET_ASIDE: &str = ".mirror.at-";

@@ -1,6 +1,6 @@
 //! Numbers that a data directory keeps because a restored metastore may have forgotten them.
 //!
-//! Each has a hidden file, which older programs ignore: 8 bytes, little-endian, and their CRC32C. A missing or
+//! Each has a hidden file: 8 bytes, little-endian, and their CRC32C. A missing or
 //! corrupt file counts as 0.
 
 use std::io;

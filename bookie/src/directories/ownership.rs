@@ -24,7 +24,6 @@ use super::incarnation;
 use super::numbers::GENERATION;
 use crate::{Error, preparation};
 
-/// Older programs ignore hidden files.
 const LOCK_FILE: &str = ".lock";
 
 /// A directory that could be opened.

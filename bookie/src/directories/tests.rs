@@ -76,21 +76,29 @@ impl World {
     }
 
     async fn add(&self, id: u64, entry: u64) -> Result<(), Refusal> {
-        let store = self.directories.assign(ledger(id)).await?;
+        let store = self.directories.assign_by_id(ledger(id)).await?;
         add(&store, &writer(), self::entry(id, entry)).await
     }
 
     async fn recover(&self, id: u64, entry: u64) -> Result<(), Refusal> {
-        let store = self.directories.assign(ledger(id)).await?;
-        add(&store, &Arc::new(AddSource::Recovery), self::entry(id, entry)).await
+        let store = self.directories.assign_by_id(ledger(id)).await?;
+        add(
+            &store,
+            &Arc::new(AddSource::Replica {
+                id: WriterId(Uuid::from_u128(1)),
+                fragment: bytes::Bytes::new(),
+            }),
+            self::entry(id, entry),
+        )
+        .await
     }
 
     async fn fence(&self, id: u64) -> Result<(), Refusal> {
-        self.directories.assign(ledger(id)).await?.fence(ledger(id)).await.map(drop)
+        self.directories.assign_by_id(ledger(id)).await?.fence(ledger(id)).await.map(drop)
     }
 
     async fn read(&self, id: u64, entry: u64) -> Result<(), Refusal> {
-        let store = self.directories.find(ledger(id)).await?;
+        let store = self.directories.find_by_id(ledger(id)).await?;
         let located = store.locate(ledger(id), vec![EntryId::new(entry)]).await?;
         let read = store.read(ledger(id), located).await.remove(0)?;
         assert_eq!(read[FRAME_HEADER_BYTES..], self::entry(id, entry).encoded()[..]);
@@ -98,7 +106,7 @@ impl World {
     }
 
     async fn is_fenced(&self, id: u64) -> bool {
-        let store = self.directories.find(ledger(id)).await.unwrap();
+        let store = self.directories.find_by_id(ledger(id)).await.unwrap();
         store.status(ledger(id)).await.unwrap().fenced
     }
 
@@ -195,7 +203,7 @@ async fn ledger_stays_in_its_directory_whatever_the_order_of_directories() {
 async fn all_requests_before_the_first_record_get_the_same_store() {
     let world = World::new(3).await;
     for id in 1..50 {
-        let assigning = (0..8).map(|_| world.directories.assign(ledger(id)));
+        let assigning = (0..8).map(|_| world.directories.assign_by_id(ledger(id)));
         let stores: Vec<_> =
             join_all(assigning).await.into_iter().map(|store| store.ok().unwrap()).collect();
         let first = stores[0].number();
@@ -273,7 +281,7 @@ async fn while_a_directory_is_missing_nothing_is_absent_and_no_ledger_begins() {
         assert_unknown(world.add(id, 1).await);
         assert_unknown(world.recover(id, 1).await);
         assert_unknown(world.fence(id).await);
-        assert!(world.directories.find(ledger(id)).await.is_err());
+        assert!(world.directories.find_by_id(ledger(id)).await.is_err());
     }
     let refused = world.add(999, 0).await.unwrap_err().to_string();
     assert!(refused.contains("d1") && refused.contains("its disk is lost"), "{refused}");
@@ -410,7 +418,7 @@ async fn fence_without_an_answer_stays_with_the_failed_store() {
 #[tokio::test]
 async fn following_a_ledger_does_not_create_it() {
     let world = World::new(2).await;
-    let store = world.directories.assign(ledger(7)).await.unwrap();
+    let store = world.directories.assign_by_id(ledger(7)).await.unwrap();
     let progress = store.follow(ledger(7)).await.unwrap();
     assert_eq!(world.disk_of(7).await, None);
     // The follower holds the assignment, so it sees the first entry.

@@ -23,10 +23,7 @@ impl BookieService {
         }
 
         let mut lookups = Vec::new();
-        let mut creations = creations.into_iter();
-        for id in ledgers {
-            // A creation tells ledgers with the same id apart. A client that omits it asks by the id alone.
-            let creation = creations.next().unwrap_or_default();
+        for (id, creation) in ledgers.into_iter().zip(creations) {
             let Ok(ledger) = LedgerIdentity::parse(id, &creation) else { continue };
             // We leave out replicas that may be missing entries, because we would report too low an end for them.
             if self.directories.may_miss_entries(ledger.id) {
@@ -34,7 +31,8 @@ impl BookieService {
             }
             // We look the store up by id alone. `Store::ends` checks the creations later, for all ledgers in one query.
             lookups.push(async move {
-                let store = self.store_for(ledger.id.into(), &[Right::Read]).await.ok()?;
+                self.access.check(ledger.id, &[Right::Read]).await.ok()?;
+                let store = self.directories.find_by_id(ledger.id).await.ok()?;
                 Some((store.number(), ledger))
             });
         }

@@ -87,7 +87,7 @@ impl BookieService {
         let Inspect { ledger, from, measure } = decode(request)?;
         let ledger =
             LedgerId::new(ledger).ok_or_else(|| bad_request("the ledger id is too large"))?;
-        let store = self.directories.find(ledger).await?;
+        let store = self.directories.find_by_id(ledger).await?;
 
         let mut inspection = Inspection::default();
         if let Some(from) = from {
@@ -212,7 +212,13 @@ mod tests {
         let (ledger, entry) = (LedgerId::new(7).unwrap(), EntryId::FIRST);
         let header =
             EntryHeader { ledger, entry, last_add_confirmed: None, length: 0, written_at_ms: 0 };
-        let add = AddRequest::first(&Arc::new(AddSource::Recovery), Entry::encode(header, b""));
+        let add = AddRequest::first(
+            &Arc::new(AddSource::Replica {
+                id: inkfast_protocol::WriterId(Uuid::from_u128(1)),
+                fragment: Bytes::new(),
+            }),
+            Entry::encode(header, b""),
+        );
         let (outcomes, _received) = mpsc::unbounded_channel();
         bookie.directories.store(0).add(&mut vec![add], &outcomes).await.unwrap();
 

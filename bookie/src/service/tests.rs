@@ -6,7 +6,7 @@ use futures::FutureExt;
 use inkfast_disk::{Disk, Executor, MemoryDisk};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{OpenSession, OpenTail, Read, encode_session};
-use inkfast_protocol::{ENTRY_HEADER_BYTES, Entry, EntryHeader, LedgerId};
+use inkfast_protocol::{ENTRY_HEADER_BYTES, Entry, EntryHeader, LedgerId, WriterId};
 use inkfast_wire::{
     CertificateAuthority, Connection, Endpoint, Identity, Net, Remote, Role, ServerConfig, Target,
     serve,
@@ -37,6 +37,21 @@ const LARGE_PAYLOAD_BYTES: usize = 1 << 20;
 /// How many bytes a stream takes whose client does not read.
 const WINDOW_BYTES: usize = 8 << 20;
 
+/// The writer of all ledgers.
+const WRITER: WriterId = WriterId(Uuid::from_u128(1));
+
+fn creation() -> Vec<u8> {
+    WRITER.0.as_bytes().to_vec()
+}
+
+fn recovery() -> Arc<AddSource> {
+    Arc::new(AddSource::Replica { id: WRITER, fragment: Bytes::new() })
+}
+
+fn recovery_session() -> OpenSession {
+    OpenSession { original_writer: Some(creation()), ..OpenSession::default() }
+}
+
 async fn open(disk: &MemoryDisk) -> OpenedDirectories {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let usable = vec![(Directory { path: "d".into(), disk }, JOURNAL)];
@@ -51,12 +66,12 @@ async fn directories(entries: u64) -> LedgerDirectories {
     let disk = MemoryDisk::new();
     journal::create(&disk, JOURNAL).unwrap();
     let directories = open(&disk).await.directories;
-    let store = directories.assign(LedgerId::new(LEDGER).unwrap()).await.unwrap();
+    let store = directories.assign_by_id(LedgerId::new(LEDGER).unwrap()).await.unwrap();
     // So that the entries are cached, and no read waits for the throttle.
     let _tail = store.follow(LedgerId::new(LEDGER).unwrap()).await.unwrap();
     let (outcomes, mut received) = mpsc::unbounded_channel();
     for id in 0..entries {
-        let request = AddRequest::first(&Arc::new(AddSource::Recovery), largest_entry(id));
+        let request = AddRequest::first(&recovery(), largest_entry(id));
         store.add(&mut vec![request], &outcomes).await.unwrap();
         received.recv().await.unwrap().result.unwrap();
     }
@@ -82,7 +97,7 @@ fn entry(ledger: u64, id: u64, payload_bytes: usize) -> Entry {
 async fn an_entry_holds_its_memory_while_quic_buffers_it() {
     let bookie = BookieService::new(directories(1).await, LedgerAccess::default());
     let ledger = LedgerId::new(LEDGER).unwrap();
-    let store = bookie.directories.find(ledger).await.unwrap();
+    let store = bookie.directories.find_by_id(ledger).await.unwrap();
     let runs = into_runs(store.locate(ledger, vec![EntryId::FIRST]).await.unwrap());
     let (_pair, mut client, server) = Pair::streams(&tail()).await;
     let options = ReadOptions::default();
@@ -181,12 +196,22 @@ impl Pair {
 }
 
 fn read(entries: Vec<u64>) -> Frame {
-    Frame::message(kind::READ, &Read { ledger: LEDGER, entries, fence: false, ..Read::default() })
+    Frame::message(
+        kind::READ,
+        &Read { ledger: LEDGER, entries, fence: false, creation: creation(), ..Read::default() },
+    )
 }
 
 fn tail() -> Frame {
     let credit = 100 * ENTRY_BYTES as u64;
-    let tail = OpenTail { ledger: LEDGER, to: Some(9), stripes: 1, credit, ..OpenTail::default() };
+    let tail = OpenTail {
+        ledger: LEDGER,
+        to: Some(9),
+        stripes: 1,
+        credit,
+        creation: creation(),
+        ..OpenTail::default()
+    };
     Frame::message(kind::OPEN_TAIL, &tail)
 }
 
@@ -252,7 +277,7 @@ async fn entries_are_read_while_others_are_sent() {
 
 #[tokio::test]
 async fn stream_ends_if_its_client_does_not_read() {
-    let open = OpenSession { ledger: LEDGER, ..OpenSession::default() };
+    let open = OpenSession { ledger: LEDGER, ..recovery_session() };
     for first in [Frame::message(kind::OPEN_SESSION, &open), read(vec![0]), tail()] {
         let bookie = BookieService::new(directories(1).await, LedgerAccess::default());
         let (_pair, mut client, mut server) = Pair::streams(&first).await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_catalog::Catalog;
-use inkfast_protocol::admission::{Admission, Applicant, Decision};
+use inkfast_protocol::admission::{Admission, Decision};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ use super::connected::{Connected, Connection};
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A ledger, and the entry at which its writer has resumed.
-type SessionKey = (LedgerId, Option<EntryId>);
+type SessionKey = (LedgerId, EntryId);
 
 /// Counts a writer as connected until it is dropped.
 pub(super) struct Session {
@@ -70,14 +70,12 @@ impl Writers {
 
     /// Admits a writer, or refuses it as fenced. If the disks may have lost a fence, the ledger's state in the
     /// metastore decides.
-    pub(super) async fn admit(&self, applicant: Applicant) -> Result<(), Refusal> {
-        let decision = self.admission.lock().decide(applicant);
-        let (catalog, ledger) = match (decision, &self.catalog) {
-            (Decision::Accept, _) => return Ok(()),
-            (Decision::ReadState, Some(catalog)) => (catalog, applicant.ledger),
-            // The writer is refused outright, or there is no catalog to show that its ledger is still open.
-            _ => return Err(Refusal::Fenced),
-        };
+    pub(super) async fn admit(&self, ledger: LedgerId) -> Result<(), Refusal> {
+        if self.admission.lock().decide(ledger) == Decision::Accept {
+            return Ok(());
+        }
+        // Without a catalog, nothing can show that the ledger is still open.
+        let Some(catalog) = &self.catalog else { return Err(Refusal::Fenced) };
 
         let cannot_check = |why: &dyn ToString| {
             let why = why.to_string();
@@ -93,8 +91,8 @@ impl Writers {
         if self.admission.lock().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
     }
 
-    /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped. Bookies and commands of
-    /// release 0.1.3 copy entries without an intent.
+    /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped. A recovery writes
+    /// entries back without an intent, and the removal would delete them after they were acknowledged.
     pub(crate) fn refuse_repairs(&self, ledger: LedgerId) -> impl Send + Sync + use<> {
         self.removals.insert(ledger)
     }
@@ -110,7 +108,7 @@ impl Writers {
     }
 
     /// Notes the add session of a writer that was admitted.
-    pub(super) fn connect(&self, ledger: LedgerId, resumes_at: Option<EntryId>) -> Session {
+    pub(super) fn connect(&self, ledger: LedgerId, resumes_at: EntryId) -> Session {
         let _connection = self.sessions.insert((ledger, resumes_at));
         self.watches.lock().on_change(ledger);
         Session { _connection, _report: ReportEnd { ledger, watches: Arc::clone(&self.watches) } }
@@ -137,18 +135,15 @@ impl Writers {
     }
 
     pub(super) fn is_connected(&self, ledger: LedgerId) -> bool {
-        self.latest_session(ledger).is_some()
+        self.resumes_at(ledger).is_some()
     }
 
     /// Returns the entry from which the writer sends this bookie all entries of its place. Returns none if the
-    /// writer is not connected, or is of an earlier release.
+    /// writer is not connected.
     pub(crate) fn resumes_at(&self, ledger: LedgerId) -> Option<EntryId> {
-        let (_, resumes_at) = self.latest_session(ledger)?;
-        resumes_at
-    }
-
-    fn latest_session(&self, ledger: LedgerId) -> Option<SessionKey> {
-        self.sessions.last_in((ledger, None)..=(ledger, Some(EntryId::MAX)))
+        let (_, latest) =
+            self.sessions.last_in((ledger, EntryId::FIRST)..=(ledger, EntryId::MAX))?;
+        Some(latest)
     }
 }
 

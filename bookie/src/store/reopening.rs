@@ -32,7 +32,6 @@ const PROBATION: Duration = Duration::from_secs(30);
 pub(super) const ATTEMPT_BACKOFF: Backoff = Backoff::from_millis(500, 5000);
 /// A fault has passed when the store has worked for this long. It counts as lasting when it is this old.
 const FAULT_TIME: Duration = Duration::from_secs(5 * 60);
-/// Earlier releases ignore this file.
 const TEST_FILE: &str = ".reopening";
 /// The test needs new blocks, because a full thin pool still overwrites those that it has provisioned.
 const TEST_BYTES: usize = 256 << 10;

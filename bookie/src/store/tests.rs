@@ -192,7 +192,14 @@ fn writer(id: u128) -> Arc<AddSource> {
 }
 
 fn recovery() -> Arc<AddSource> {
-    Arc::new(AddSource::Recovery)
+    recovery_of(1)
+}
+
+fn recovery_of(writer: u128) -> Arc<AddSource> {
+    Arc::new(AddSource::Replica {
+        id: WriterId(Uuid::from_u128(writer)),
+        fragment: bytes::Bytes::new(),
+    })
 }
 
 #[tokio::test]
@@ -245,7 +252,7 @@ async fn a_recovery_stores_the_creation_and_leaves_room_for_the_fragment() {
     let world = World::new().await;
     world.add(&replica(1, b""), &entry(7, 0, "a")).await.unwrap();
     let world = world.crash().await;
-    let other = LedgerIdentity { id: ledger(7), creation: Some(WriterId(Uuid::from_u128(2))) };
+    let other = LedgerIdentity { id: ledger(7), creation: WriterId(Uuid::from_u128(2)) };
     assert_eq!(world.store.verify(other).await, Err(Refusal::OtherWriter));
     assert_eq!(world.add(&replica(2, b""), &entry(7, 1, "b")).await, Err(Refusal::OtherWriter));
     // This is a descriptor with an ensemble size of 3.

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::str::FromStr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, mem};
 
@@ -54,8 +53,6 @@ pub struct Archiver {
     noted: Mutex<BTreeMap<String, Noted>>,
     /// The archive and the position of this process's last note of a gap, by the log's name.
     noted_gaps: Mutex<BTreeMap<String, (Uuid, u64)>>,
-    /// Whether this pass has warned of a refused note.
-    has_warned: AtomicBool,
     probes: Probes,
 }
 
@@ -141,7 +138,6 @@ impl Archiver {
             written: Mutex::default(),
             noted: Mutex::default(),
             noted_gaps: Mutex::default(),
-            has_warned: AtomicBool::new(false),
             probes: Probes::default(),
         }
     }
@@ -186,7 +182,6 @@ impl Archiver {
         self.noted.lock().retain(|name, _| names.contains(name));
         self.noted_gaps.lock().retain(|name, _| names.contains(name));
         self.probes.retain(&names);
-        self.has_warned.store(false, Ordering::Relaxed);
 
         let mut pass = Pass { logs: names.len(), ..Pass::default() };
         for pattern in &self.patterns {

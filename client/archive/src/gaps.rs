@@ -31,31 +31,17 @@ pub(crate) const fn gap_note(log: &LogMetadata, end: u64) -> Option<u64> {
 
 #[doc(hidden)]
 impl Archive {
-    /// Returns the highest position that is noted for a name, or 0. Warns if the bucket refuses the notes.
-    pub async fn noted_position(&self, name: &str) -> Result<u64, Error> {
-        match self.highest_gap_note(name).await {
-            // A bucket's policy from an earlier release may allow only `logs/`.
-            Err(error @ Error::Invalid(_)) => {
-                tracing::warn!(
-                    log = name, %error,
-                    "positions after an earlier restore may be used again: allow the prefix trims/"
-                );
-                Ok(0)
-            }
-            listed => listed,
-        }
-    }
-
     /// Stores a note in the archive with this id, unless that has the same or a higher one.
     pub(crate) async fn note_gap(&self, id: Uuid, name: &str, position: u64) -> Result<(), Error> {
-        if position <= self.highest_gap_note(name).await? {
+        if position <= self.noted_position(name).await? {
             return Ok(());
         }
         let path = format!("{}/{}", gaps_folder(name), ObjectName::prefix(position));
         self.store(id, &path, Bytes::new()).await
     }
 
-    async fn highest_gap_note(&self, name: &str) -> Result<u64, Error> {
+    /// Returns the highest position that is noted for a name, or 0.
+    pub async fn noted_position(&self, name: &str) -> Result<u64, Error> {
         let mut highest = 0;
         let mut pages = Pages::new(self, gaps_folder(name), LARGE_PAGE);
         while let Some(page) = pages.next().await? {

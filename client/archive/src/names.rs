@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 pub(crate) const MARKER: &str = "archive";
 pub(crate) const LOGS: &str = "logs";
-/// The notes of trims are outside [`LOGS`], where earlier releases would report them as stray files.
+/// The notes of trims are outside [`LOGS`], which has only objects with records.
 const TRIMS: &str = "trims";
 const NAME_BYTES_MAX: usize = 180;
 const EPOCH_START: &str = "0-epoch-";

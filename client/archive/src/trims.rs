@@ -51,14 +51,7 @@ impl TrimNotes {
     ) -> Result<Self, Error> {
         let mut notes = Self::default();
         for (log, _) in with_origins(lineage, log) {
-            match notes.add_listed(archive, &log).await {
-                // A bucket's policy from an earlier release may allow only `logs/`. The notes may exist all the same.
-                Err(error @ Error::Invalid(_)) => {
-                    tracing::warn!(%error, "restoring trimmed records too, because the prefix trims/ is refused");
-                    notes.insert(&log, TrimNote::UNTRIMMED);
-                }
-                listed => listed?,
-            }
+            notes.add_listed(archive, &log).await?;
         }
         Ok(notes)
     }

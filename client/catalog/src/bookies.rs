@@ -52,7 +52,8 @@ impl Catalog {
         lease: LeaseId,
     ) -> Result<(), CatalogError> {
         let key = Key::Registration(bookie);
-        self.commit(Transaction::new().put_leased(key, registration.to_stored(), lease)).await?;
+        self.commit(Transaction::new().put_leased(key, registration.encode_to_vec(), lease))
+            .await?;
         Ok(())
     }
 

@@ -57,8 +57,8 @@ impl Catalog {
             return Ok(Verdict::Wait);
         }
 
-        // The ledger gets a new version for the sake of release 0.1.3, whose bookies and commands copy entries without
-        // an intent. They name a bookie only if the ledger has not changed since they began.
+        // The ledger gets a new version, because a recovery writes entries to a spare bookie without an intent. It
+        // names that bookie only if the ledger has not changed since it began.
         let mut confirmation = replacement(&ledger, &ledger.value, &BTreeSet::new())?;
         let records_unchanged = holders.into_iter().zip(records).map(|(holder, record)| {
             at(Key::Replica(holder, id), record.map(|it| store_version(it.version)))

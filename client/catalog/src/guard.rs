@@ -84,15 +84,6 @@ impl Guard for CatalogGuard {
         restoring::defer(caller, transaction, read)
     }
 
-    fn defer_read(
-        &self,
-        caller: &PeerName,
-        found: &KeyValue,
-        read: &ReadKey<'_>,
-    ) -> Result<Option<String>, StateError> {
-        restoring::defer_read(caller, found, read)
-    }
-
     fn describe(
         &self,
         caller: &PeerName,

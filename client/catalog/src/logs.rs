@@ -170,7 +170,6 @@ impl Catalog {
             Key::Roll,
             Key::Origin,
         ];
-        let origin_key = Key::Origin(id).to_string();
         // A whole key serves as a prefix that matches only itself, so one loop handles all keys.
         let single_keys = key_constructors.map(|key_of| key_of(id).to_string());
         let cursor_prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
@@ -198,8 +197,6 @@ impl Catalog {
                 match self.commit(transaction).await {
                     // The next round lists what is left, and reads the log again.
                     Ok(_) | Err(CatalogError::Conflict { .. }) => {}
-                    // A metastore of 0.1.4 lets only admins delete an origin. Upgraded bookies delete it later.
-                    Err(CatalogError::PermissionDenied(_)) if prefix == origin_key => return Ok(()),
                     Err(error) => return Err(error),
                 }
             }

@@ -73,7 +73,7 @@ impl Catalog {
     ) -> Result<Registered, CatalogError> {
         let mut tries = 0;
         loop {
-            let value = registration.to_stored();
+            let value = registration.encode_to_vec();
             let mut transaction = Transaction::new()
                 .put_leased(Key::Registration(bookie), value.clone(), lease)
                 .put(Key::LastRegistration(bookie), value);

@@ -61,7 +61,7 @@ impl Catalog {
         log_id: LedgerId,
     ) -> Result<Option<StoredPolicy>, CatalogError> {
         let stored = self.get_versioned::<LogRetention>(Key::Retention(log_id)).await?;
-        // Ignore a policy that names another log, because release 0.1.2 lets any client store a policy for any id.
+        // Ignore a policy that names another log, which any client could store under release 0.1.2.
         let stored = stored.filter(|(_, policy)| policy.log == name);
         let unchanged = |version| at(Key::Retention(log_id), Some(version));
         Ok(stored.map(|(version, policy)| StoredPolicy { policy, unchanged: unchanged(version) }))
@@ -76,7 +76,7 @@ impl Catalog {
     ) -> Result<(LogRetention, Condition), CatalogError> {
         let stored = self.get_versioned::<LogRetention>(Key::Retention(log_id)).await?;
         let (version, policy) = stored.unzip();
-        // A policy that names another log is ignored, because release 0.1.2 lets any client store one for any id.
+        // A policy that names another log is ignored, as in `retention`.
         let policy = policy.filter(|policy| policy.log == name).unwrap_or_default();
         Ok((policy, at(Key::Retention(log_id), version)))
     }
@@ -104,8 +104,8 @@ impl Catalog {
     }
 
     /// Returns the name and id of the log in each key of a kind whose values name their log, such as
-    /// [`Kind::Retention`]. The log may have been deleted by a client of an earlier release, which leaves some of these
-    /// keys behind. Corrupt keys are skipped, so that they do not stop the retention of other logs.
+    /// [`Kind::Retention`]. The log may be gone: see
+    /// [`remove_orphans`](Self::remove_orphans). Corrupt keys are skipped, so that they do not stop the retention of other logs.
     pub async fn logs_with(
         &self,
         kind: Kind,
@@ -121,7 +121,7 @@ impl Catalog {
         self.entries(kind.prefix()).try_filter_map(parse).try_collect().await
     }
 
-    /// Removes the keys that clients of earlier releases leave behind when they delete a log.
+    /// Removes the keys of logs that no longer exist. The stored data of early releases has such keys.
     pub async fn remove_orphans(&self) -> Result<(), CatalogError> {
         // Bookies write the close times, so the name in them is certain to belong to the id. If that log is gone, all
         // keys of the id can be deleted.

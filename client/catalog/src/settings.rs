@@ -22,8 +22,7 @@ impl Catalog {
         log: &LogMetadata,
     ) -> Result<Option<StoredOptions>, CatalogError> {
         let stored: Option<StoredOptions> = if log.is_locked() {
-            // A log is locked during its restore from an archive. The guard, which checks requests in the metastore,
-            // then defers a plain read of this key, to stop the takeovers of earlier releases.
+            // A log is locked during its restore from an archive. A member of 0.1.8 then defers a plain read of this key.
             self.get_unguarded(Key::Options(log.id)).await?
         } else {
             self.get(Key::Options(log.id)).await?
@@ -39,8 +38,7 @@ impl Catalog {
         name: &str,
         log: LedgerId,
     ) -> Result<Option<StoredOrigin>, CatalogError> {
-        // Bypass the guard: in a metastore of an earlier release, it does not know this key, and would refuse the read.
-        let stored: Option<StoredOrigin> = self.get_unguarded(Key::Origin(log)).await?;
+        let stored: Option<StoredOrigin> = self.get(Key::Origin(log)).await?;
         Ok(stored.filter(|origin| origin.log == name))
     }
 

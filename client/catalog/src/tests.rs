@@ -10,7 +10,7 @@ use super::*;
 
 /// The first release stores only whether a bookie is read-only, in another field than the reason.
 #[tokio::test]
-async fn read_only_bookies_are_known_to_and_from_the_first_release() {
+async fn a_read_only_bookie_of_the_first_release_is_read() {
     #[derive(Clone, PartialEq, Message)]
     struct FirstRelease {
         #[prost(bool, tag = "5")]
@@ -23,8 +23,6 @@ async fn read_only_bookies_are_known_to_and_from_the_first_release() {
     let new = Registration { read_only: Some("full".to_owned()), ..Registration::default() };
     catalog.register(bookie, &new, lease).await.unwrap();
     assert_eq!(catalog.registration(bookie).await.unwrap(), Some(new));
-    let stored = store.get(&Key::Registration(bookie).to_string()).await.unwrap().unwrap();
-    assert!(FirstRelease::decode(stored.value).unwrap().read_only);
 
     let old = FirstRelease { read_only: true }.encode_to_vec();
     store.commit(Transaction::new().put(Key::Registration(bookie), old)).await.unwrap();

@@ -64,7 +64,7 @@ impl Value for LogMetadata {
 }
 
 impl Value for Registration {
-    /// The first release stores only whether a bookie is read-only, and no reason. Releases up to 0.1.3 store a rack
+    /// Release 0.1.0 has stored only whether a bookie is read-only, and no reason. Releases up to 0.1.3 have stored a rack
     /// label as it was typed.
     fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
         let stored = Self::decode(bytes).map_err(Undecodable::corrupt)?;
@@ -72,12 +72,6 @@ impl Value for Registration {
         let read_only = read_only.or_else(|| is_read_only.then(|| "no reason given".to_owned()));
         let rack = stored.rack.as_deref().and_then(rack_label);
         Ok(Self { is_read_only: false, read_only, rack, ..stored })
-    }
-}
-
-impl Registration {
-    pub(crate) fn to_stored(&self) -> Vec<u8> {
-        Self { is_read_only: self.read_only.is_some(), ..self.clone() }.encode_to_vec()
     }
 }
 

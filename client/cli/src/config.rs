@@ -4,18 +4,17 @@
 //! otherwise `admin.pem`. All other commands need the client's certificate, even if they then connect as the admin.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Once, OnceLock};
+use std::sync::OnceLock;
 
 use inkfast::config::{CONFIG_VARIABLE, ClientFile};
 use inkfast::{Client, Config};
 use inkfast_metastore::RemoteMetastore;
-use inkfast_metastore::validation::usable_addresses;
+use inkfast_metastore::validation::check_address;
 use inkfast_wire::{Endpoint, Identity, Net, Role};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::error::CommandError;
-use crate::output::note;
 
 /// The key `guard_scripts`, as first read. It is kept because a file such as `<(command)` can be read only once.
 static GUARDS_SCRIPTS: OnceLock<bool> = OnceLock::new();
@@ -60,7 +59,7 @@ pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, C
         Err(error) => error.is_permission_denied(),
     };
     if may_be_restricted {
-        match Client::connect(with_valid_addresses(admin_config)).await {
+        match Client::connect(admin_config).await {
             Ok(admin) if admin.catalog().denies_by_default().await? => return Ok(admin),
             // An outage says nothing about the admin's certificate. As the client, the command would be denied.
             Err(error) if error.is_metastore_unavailable() => return Err(error.into()),
@@ -111,7 +110,11 @@ pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, Co
         User::Admin => keys.for_admin(&file),
     };
     let config = config.map_err(|error| CommandError::Usage(error.to_string()))?;
-    Ok(Some(with_valid_addresses(config)))
+    for address in &config.metastore {
+        check_address(address)
+            .map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))?;
+    }
+    Ok(Some(config))
 }
 
 /// Returns whether the configuration has `guard_scripts = true`. Without a configuration, the key is off.
@@ -133,32 +136,6 @@ fn read_client_file(file: &Path) -> Result<ClientFile, CommandError> {
 fn path(file: Option<&Path>) -> Option<PathBuf> {
     let variable = || std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
     file.map(Path::to_owned).or_else(|| variable().map(PathBuf::from))
-}
-
-fn with_valid_addresses(mut config: Config) -> Config {
-    // If all are invalid, connecting reports that.
-    if let Ok(usable) = skip_invalid(&config.metastore) {
-        config.metastore = usable;
-    }
-    config
-}
-
-/// Returns the valid addresses of the metastore, and warns about the others. Fails if all are invalid.
-pub(crate) fn skip_invalid(addresses: &[String]) -> Result<Vec<String>, inkfast_metastore::Error> {
-    static WARNED: Once = Once::new();
-    let (usable, skipped) = usable_addresses(addresses)?;
-    // A command may read its configuration several times, but should warn only once.
-    WARNED.call_once(|| {
-        for error in skipped {
-            // Only daemons log warnings by default. Other commands print them to standard error.
-            if tracing::enabled!(tracing::Level::WARN) {
-                tracing::warn!(%error, "ignoring a metastore address");
-            } else {
-                note(format_args!("warning: ignoring a metastore address: {error}"));
-            }
-        }
-    });
-    Ok(usable)
 }
 
 /// Loads the configured certificate of a role.

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{EntryId, LedgerId, LedgerState};
+use crate::{LedgerId, LedgerState};
 
 /// Tracks which writers a bookie process accepts. The [`Gate`](crate::gate::Gate) then checks each add.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -21,26 +21,11 @@ pub struct Admission {
     open: BTreeSet<LedgerId>,
 }
 
-/// A writer that opens an add session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Applicant {
-    /// The writer's ledger.
-    pub ledger: LedgerId,
-    /// The writer's first unconfirmed entry. From this entry on, the writer counts only acknowledgements from
-    /// this session. Writers of earlier releases omit it, and also count acknowledgements from earlier
-    /// sessions.
-    pub resumes_at: Option<EntryId>,
-    /// Whether the bookie may have lost entries of the ledger that it has acknowledged.
-    pub is_in_limbo: bool,
-}
-
 /// The admission decision for a writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Decision {
     /// Pass the writer's adds to the gate.
     Accept,
-    /// Refuse the writer as fenced.
-    Refuse,
     /// Read the ledger's metadata linearizably, and call [`Admission::on_state`].
     ReadState,
 }
@@ -52,16 +37,9 @@ impl Admission {
         Self { first_new: Some(first_new), open: BTreeSet::new() }
     }
 
-    /// Decides whether to accept a writer.
-    pub fn decide(&self, applicant: Applicant) -> Decision {
-        let Applicant { ledger, resumes_at, is_in_limbo } = applicant;
-        // A writer without `resumes_at` is of an earlier release, and still counts acknowledgements of earlier
-        // sessions.
-        if is_in_limbo && resumes_at.is_none() {
-            // The limbo cannot end while the writer counts acknowledgements of the lost disk. The refusal
-            // makes it change its ensemble or roll its log.
-            Decision::Refuse
-        } else if self.is_older(ledger) && !self.open.contains(&ledger) {
+    /// Decides whether to accept the writer of a ledger.
+    pub fn decide(&self, ledger: LedgerId) -> Decision {
+        if self.is_older(ledger) && !self.open.contains(&ledger) {
             Decision::ReadState
         } else {
             Decision::Accept
@@ -88,33 +66,18 @@ impl Admission {
 mod tests {
     use super::*;
 
-    fn writer_of(ledger: u64) -> Applicant {
-        let ledger = LedgerId::new(ledger).unwrap();
-        Applicant { ledger, resumes_at: Some(EntryId::FIRST), is_in_limbo: false }
-    }
-
     #[test]
     fn the_writer_of_an_older_ledger_is_accepted_only_if_the_ledger_is_open() {
         let mut admission = Admission::after_restart(LedgerId::new(8).unwrap());
-        let older = writer_of(7);
-        assert_eq!(admission.decide(writer_of(8)), Decision::Accept);
+        let [oldest, older, new] = [6, 7, 8].map(|id| LedgerId::new(id).unwrap());
+        assert_eq!(admission.decide(new), Decision::Accept);
         let closed = LedgerState::Closed { last: None, length: 0 };
         for state in [None, Some(LedgerState::InRecovery), Some(closed)] {
-            assert!(!admission.on_state(older.ledger, state));
+            assert!(!admission.on_state(older, state));
             assert_eq!(admission.decide(older), Decision::ReadState);
         }
-        assert!(admission.on_state(older.ledger, Some(LedgerState::Open)));
+        assert!(admission.on_state(older, Some(LedgerState::Open)));
         assert_eq!(admission.decide(older), Decision::Accept);
-        assert_eq!(admission.decide(writer_of(6)), Decision::ReadState);
-    }
-
-    #[test]
-    fn a_writer_of_an_earlier_release_is_refused_during_a_limbo() {
-        let admission = Admission::default();
-        let earlier = Applicant { resumes_at: None, ..writer_of(7) };
-        let in_limbo = |applicant| Applicant { is_in_limbo: true, ..applicant };
-        assert_eq!(admission.decide(earlier), Decision::Accept);
-        assert_eq!(admission.decide(in_limbo(earlier)), Decision::Refuse);
-        assert_eq!(admission.decide(in_limbo(writer_of(7))), Decision::Accept);
+        assert_eq!(admission.decide(oldest), Decision::ReadState);
     }
 }

@@ -225,13 +225,6 @@ impl Entry {
     pub const fn encoded(&self) -> &Bytes {
         &self.bytes
     }
-
-    /// Returns the header and the payload in their stored format. For the appended bytes, use
-    /// [`payload`](Self::payload).
-    #[deprecated = "this includes the entry's header: use `payload` for the appended bytes"]
-    pub const fn bytes(&self) -> &Bytes {
-        &self.bytes
-    }
 }
 
 impl PartialEq for Entry {

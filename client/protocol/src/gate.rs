@@ -65,8 +65,6 @@ pub enum AddSource {
         /// which is stored with the writer's id.
         fragment: Bytes,
     },
-    /// A recovery of release 0.1.4 or earlier, which names no writer. Its adds are admitted after a fence.
-    Recovery,
     /// A recovery, or a bookie that fetches its replica. Its adds are admitted after a fence, and it leaves the record
     /// that the writer would have left.
     Replica {
@@ -78,6 +76,12 @@ pub enum AddSource {
 }
 
 impl AddSource {
+    /// Returns the id of the ledger's writer, and the encoded fragment descriptor.
+    const fn writer_record(&self) -> (WriterId, &Bytes) {
+        let (Self::Writer { id, fragment } | Self::Replica { id, fragment }) = self;
+        (*id, fragment)
+    }
+
     /// Returns whether the add comes from the ledger's writer.
     pub const fn is_writer(&self) -> bool {
         matches!(self, Self::Writer { .. })
@@ -196,14 +200,13 @@ impl Gate {
         if self.tombstone != DurableFlag::Unset {
             return self.refuse(request, Refusal::Deleted);
         }
-        if let AddSource::Writer { id, .. } | AddSource::Replica { id, .. } = source {
-            // A fence stops only the writer. Recoveries and fetching bookies still add entries under the writer's id.
-            if self.fence != DurableFlag::Unset && source.is_writer() {
-                return self.refuse(request, Refusal::Fenced);
-            }
-            if self.writer.is_some_and(|first| first != *id) {
-                return self.refuse(request, Refusal::OtherWriter);
-            }
+        // A fence stops only the writer. Recoveries and fetching bookies still add entries under the writer's id.
+        if self.fence != DurableFlag::Unset && source.is_writer() {
+            return self.refuse(request, Refusal::Fenced);
+        }
+        let (writer, _) = source.writer_record();
+        if self.writer.is_some_and(|first| first != writer) {
+            return self.refuse(request, Refusal::OtherWriter);
         }
 
         // A client that lost its connection may repeat adds that are still in flight.
@@ -437,13 +440,12 @@ impl Gate {
     /// The journal also stores who writes the ledger, with a description of its fragment for a recovery of the
     /// metastore. That is queued with the first add, and again if only a later add brings the description.
     fn admit(&mut self, request: RequestId, source: &AddSource, batch: EntryBatch) {
-        if let AddSource::Writer { id, fragment } | AddSource::Replica { id, fragment } = source
-            && (self.writer.is_none() || (self.lacks_fragment && !fragment.is_empty()))
-        {
+        let (id, fragment) = source.writer_record();
+        if self.writer.is_none() || (self.lacks_fragment && !fragment.is_empty()) {
             // The writer's record comes first, so that the journal has no entry of an unknown writer.
-            self.writer = Some(*id);
+            self.writer = Some(id);
             self.lacks_fragment = fragment.is_empty();
-            let record = Record::Writer { id: *id, fragment: fragment.clone() };
+            let record = Record::Writer { id, fragment: fragment.clone() };
             self.actions.push_back(GateAction::Write(record));
         }
 

@@ -9,8 +9,8 @@ use crate::{LedgerId, LedgerMetadata, Refusal, WriterId};
 pub struct LedgerIdentity {
     /// The ledger's id.
     pub id: LedgerId,
-    /// The id of the ledger's writer, which is random. Clients up to release 0.1.4 do not send it.
-    pub creation: Option<WriterId>,
+    /// The id of the ledger's writer, which is random.
+    pub creation: WriterId,
 }
 
 impl LedgerIdentity {
@@ -18,36 +18,26 @@ impl LedgerIdentity {
     pub fn parse(id: u64, creation: &[u8]) -> Result<Self, Refusal> {
         let bad = |why: &str| Refusal::BadRequest(why.to_owned());
         let id = LedgerId::new(id).ok_or_else(|| bad("ledger id out of range"))?;
-        if creation.is_empty() {
-            return Ok(Self { id, creation: None });
-        }
         let writer = Uuid::from_slice(creation).map_err(|_| bad("the writer id is not a UUID"))?;
-        Ok(Self { id, creation: Some(WriterId(writer)) })
+        Ok(Self { id, creation: WriterId(writer) })
     }
 
     /// Returns the creation as a field of a message.
     pub fn creation_bytes(self) -> Vec<u8> {
-        self.creation.map(|writer| writer.0.as_bytes().to_vec()).unwrap_or_default()
+        self.creation.0.as_bytes().to_vec()
     }
 
     /// Refuses the records that a bookie stores under the id, if they are those of another writer.
     pub fn check(self, stored: Option<WriterId>) -> Result<(), Refusal> {
-        match self.creation.zip(stored) {
-            Some((named, stored)) if named != stored => Err(Refusal::OtherWriter),
+        match stored {
+            Some(stored) if stored != self.creation => Err(Refusal::OtherWriter),
             _ => Ok(()),
         }
     }
 }
 
-impl From<LedgerId> for LedgerIdentity {
-    /// Names whichever ledger has an id.
-    fn from(id: LedgerId) -> Self {
-        Self { id, creation: None }
-    }
-}
-
 impl From<&LedgerMetadata> for LedgerIdentity {
     fn from(metadata: &LedgerMetadata) -> Self {
-        Self { id: metadata.ledger, creation: Some(metadata.writer) }
+        Self { id: metadata.ledger, creation: metadata.writer }
     }
 }

@@ -75,7 +75,7 @@ pub const SEGMENTS_MAX: usize = 30_000;
 pub const GAP: u64 = 1 << 32;
 /// The newest format version of a log's metadata. Version 2 adds the seal.
 pub const LOG_FORMAT_VERSION: u32 = 2;
-/// The format version of a log that is not sealed, which earlier releases can modify too.
+/// The format version of a log that is not sealed.
 const UNSEALED_VERSION: u32 = 1;
 
 /// A log's metadata and its version.

@@ -1,6 +1,6 @@
 //! The entries of a closed ledger whose loss an admin has accepted. No other entry is ever skipped.
 //!
-//! They are part of the ledger's custom metadata, which earlier releases preserve when they repair the ledger.
+//! They are stored in the ledger's custom metadata.
 //!
 //! A *stripe* consists of the entries whose ids leave the same remainder modulo the ensemble size, the *period*. Within
 //! a fragment, they have the same write set.

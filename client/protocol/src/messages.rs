@@ -58,7 +58,7 @@
 //! - The client closes every session with frame 13, even a refused one. The bookie need not respond to adds
 //!   that are still outstanding.
 //! - While the bookie asks the metastore about new sessions, it repeats frame 14 with the number [`LOOKUP_NOTICE`].
-//!   The client then does not count that time against the bookie. Earlier releases ignore the frame.
+//!   The client then does not count that time against the bookie.
 //! - Frame 5 refuses the whole stream, and implies nothing about any ledger.
 //!
 //! From protocol version 4 on, a client can fill a slow link without delaying its other sessions:
@@ -108,9 +108,7 @@ pub use crate::proto::{
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
     SurveyResult, UnenforcedPolicy,
 };
-pub use append::{
-    Added, LOOKUP_NOTICE, RECEIPTS_VERSION, Receipt, SESSIONS_MAX, decode_session, encode_session,
-};
+pub use append::{Added, LOOKUP_NOTICE, Receipt, SESSIONS_MAX, decode_session, encode_session};
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
 pub use tail::Subscription;
 

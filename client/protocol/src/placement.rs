@@ -1,7 +1,6 @@
 //! The placement rule of a ledger, as it is stored. The client library decides which ensembles satisfy it.
 //!
-//! The rule is part of the ledger's custom metadata, which earlier releases preserve when they recover or repair
-//! the ledger. They would drop a field of its own.
+//! The rule is stored in the ledger's custom metadata.
 
 use std::collections::BTreeMap;
 use std::fmt;

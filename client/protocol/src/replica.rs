@@ -48,8 +48,8 @@ pub struct Progress {
 
 /// Returns whether a bookie's record of a complete replica, stored at version `recorded`, is still valid.
 ///
-/// A close, a forced end, a repair and a metastore restore all change the ledger's version, even when an
-/// earlier release performs them. None of them therefore has to invalidate the record explicitly.
+/// A close, a forced end, a repair and a metastore restore all change the ledger's version. None of them
+/// therefore has to invalidate the record explicitly.
 pub fn is_verified(ledger: &VersionedLedger, recorded: MetadataVersion) -> bool {
     matches!(ledger.value.state, LedgerState::Closed { .. }) && recorded > ledger.version
 }

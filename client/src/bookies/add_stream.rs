@@ -17,8 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures::FutureExt;
 use inkfast_protocol::messages::{
-    Added, LOOKUP_NOTICE, OpenSession, RECEIPTS_VERSION, Receipt, SessionRefused, encode_number,
-    kind,
+    Added, LOOKUP_NOTICE, OpenSession, Receipt, SessionRefused, encode_number, kind,
 };
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
@@ -36,8 +35,8 @@ use super::send_queue::{SendQueue, TurnLimits};
 use crate::metrics::BookieMetrics;
 
 use check::PeriodicCheck;
-use deadlines::{Watchdog, late};
-use send_window::{SendWindow, TURN_BYTES_MAX};
+use deadlines::Watchdog;
+use send_window::SendWindow;
 use sessions::{ActiveSession, Bulk, Sessions};
 
 mod check;
@@ -305,14 +304,13 @@ impl Shared {
 
     /// Sends and receives until the stream is closed and everything is sent, or until it fails.
     async fn serve(&self, connection: &Connection, mut stream: Stream) -> Result<(), Refusal> {
-        let has_receipts = connection.peer().version >= RECEIPTS_VERSION;
         let mut receiving = pin!(self.receive(connection, &mut stream.receiver));
         // Both run at once: while flow control stops the sender, acknowledgements must be taken, or the
         // bookie would stop too.
         tokio::select! {
             biased;
             Err(refusal) = &mut receiving => return Err(refusal),
-            sent = self.send(&mut stream.sender, has_receipts) => if let Err(refusal) = sent {
+            sent = self.send(&mut stream.sender) => if let Err(refusal) = sent {
                 // A bookie that refuses the stream stops reading too. Its reason is on the way.
                 let received = self.connections.clock().timeout(self.deadline(), receiving).await;
                 // If no reason arrives in time, the error from sending is returned instead.
@@ -325,18 +323,12 @@ impl Shared {
     }
 
     /// Sends the frames of the sessions as they become ready, until the stream is closed and nothing is left to send.
-    /// `has_receipts` is false for a bookie of an earlier release.
-    async fn send(&self, sender: &mut FrameSender, has_receipts: bool) -> Result<(), Refusal> {
+    async fn send(&self, sender: &mut FrameSender) -> Result<(), Refusal> {
         loop {
-            match self.next_step(has_receipts) {
+            match self.next_step() {
                 // The watchdog ends this wait if the receipts stop.
-                SendStep::Send(mut frames) if has_receipts => {
-                    sender.send_encoded(&mut frames).await.map_err(unreachable)?;
-                }
                 SendStep::Send(mut frames) => {
-                    let sending = sender.send_encoded(&mut frames);
-                    let sent = self.connections.clock().timeout(self.deadline(), sending).await;
-                    sent.ok_or_else(|| late(self.deadline()))?.map_err(unreachable)?;
+                    sender.send_encoded(&mut frames).await.map_err(unreachable)?;
                 }
                 SendStep::Wait => {
                     self.ready.woken().await;
@@ -356,7 +348,7 @@ impl Shared {
     }
 
     /// Takes the next frames from the sessions, or says what to wait for.
-    fn next_step(&self, has_receipts: bool) -> SendStep {
+    fn next_step(&self) -> SendStep {
         let state = &mut *self.state.lock();
         if state.window.is_full() {
             return SendStep::Wait;
@@ -369,13 +361,9 @@ impl Shared {
             None
         };
         let bulk = if held_until.is_some() { Bulk::Hold } else { Bulk::Send };
-        let limits = if has_receipts {
-            TurnLimits {
-                bytes: state.window.turn_bytes(),
-                whole_entry_bytes: WHOLE_ENTRY_BYTES_MAX,
-            }
-        } else {
-            TurnLimits { bytes: TURN_BYTES_MAX, whole_entry_bytes: usize::MAX }
+        let limits = TurnLimits {
+            bytes: state.window.turn_bytes(),
+            whole_entry_bytes: WHOLE_ENTRY_BYTES_MAX,
         };
 
         let mut frames = state.sessions.next_frames(&self.ready, limits, bulk, now);
@@ -384,20 +372,16 @@ impl Shared {
                 return SendStep::WaitUntil(held_until.unwrap_or(now));
             }
             if let Some(delivery @ Delivery { receipt: None, .. }) = &mut state.delivery {
-                if has_receipts {
-                    let number = state.window.request_receipt(now);
-                    delivery.receipt = Some(number);
-                    return SendStep::Send(receipt_request(number));
-                }
-                // A bookie of an earlier release cannot tell what it has received.
-                state.delivery = None;
+                let number = state.window.request_receipt(now);
+                delivery.receipt = Some(number);
+                return SendStep::Send(receipt_request(number));
             }
             return if state.is_closed { SendStep::Finish } else { SendStep::Wait };
         }
 
         state.used_at = now;
         let bytes = frames.iter().map(Bytes::len).sum();
-        if has_receipts && let Some(number) = state.window.on_send(bytes, now) {
+        if let Some(number) = state.window.on_send(bytes, now) {
             frames.append(&mut receipt_request(number));
         }
         SendStep::Send(frames)

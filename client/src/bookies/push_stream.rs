@@ -217,7 +217,14 @@ mod tests {
 
     #[test]
     fn a_copy_that_is_corrupt_or_is_another_entry_is_missing() {
-        let request = OpenTail { ledger: 7, from: 2, stripes: 3, stripe: 2, ..OpenTail::default() };
+        let request = OpenTail {
+            ledger: 7,
+            creation: vec![1; 16],
+            from: 2,
+            stripes: 3,
+            stripe: 2,
+            ..OpenTail::default()
+        };
         let mut corrupt = entry_bytes(7, 5);
         corrupt[30] ^= 1;
         let too_short = [&[2, 0], &entry_bytes(7, 5)[..]].concat();

@@ -145,7 +145,6 @@ impl RangeStream {
         mut receiver: FrameReceiver,
         mut decoder: StripeDecoder,
     ) -> Result<RangeEvent, Refusal> {
-        let stripes = self.request.stripes;
         let mut has_returned_entries = false;
         let mut congestion = CongestionDetector::new(&self.connections, self.request.bookie);
         // `receive` buffers more bytes, and returns false at the end of the stream.
@@ -157,10 +156,7 @@ impl RangeStream {
                 && let Some(frame) = receiver.next_buffered().map_err(unreachable)?
             {
                 match decoder.decode(&frame) {
-                    // A bookie of an earlier release ignores the filter, and reports on the other stripes too.
-                    Ok(PushEvent::Entries(slice)) => slice.select(stripes, &mut entries),
-                    Ok(PushEvent::Missing(entry, _))
-                        if frame.kind == kind::MISSING && !stripes.contains(entry.get()) => {}
+                    Ok(PushEvent::Entries(slice)) => entries.push(slice),
                     Ok(PushEvent::Confirmed(_) | PushEvent::Busy | PushEvent::Partial) => {}
                     Ok(PushEvent::Missing(_, why) | PushEvent::Ended(why)) | Err(why) => {
                         refusal = Some(why);
@@ -285,86 +281,5 @@ impl RangeStream {
     async fn report(&self, event: RangeEvent) {
         // The reader may have ended.
         let _ = self.events.send((self.request.id, event)).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use inkfast_protocol::messages::Missing;
-    use inkfast_protocol::{EntryHeader, EntryId, LedgerId, RunBuilder, Stripes};
-    use inkfast_wire::{Peer, Service};
-
-    use super::*;
-    use crate::bookies::test_bookie;
-    use crate::test_ledger;
-
-    /// A bookie of 0.1.6, which knows no filter. It has three of every four entries, in runs.
-    #[derive(Clone)]
-    struct EarlierBookie;
-
-    fn run_frame(ledger: u64, first: u64) -> Frame {
-        let mut builder = RunBuilder::default();
-        for entry in (first..first + 3).map(EntryId::new) {
-            let ledger = LedgerId::new(ledger).unwrap();
-            let header = EntryHeader {
-                ledger,
-                entry,
-                last_add_confirmed: None,
-                length: 0,
-                written_at_ms: 0,
-            };
-            builder.push(header, b"", drop);
-        }
-        Frame {
-            kind: kind::RUN,
-            body: [&[3, 0], &builder.finish().unwrap().bytes()[..]].concat().into(),
-        }
-    }
-
-    impl Service for EarlierBookie {
-        async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
-            let Ok(Some(frame)) = stream.receiver.next().await else { return };
-            let OpenTail { ledger, from, to, stripes, .. } = frame.decode().unwrap();
-            assert_eq!(stripes, 1);
-            for first in (from..=to.unwrap()).step_by(4) {
-                let missing = Missing { entry: first + 3, refused: Refusal::Absent.to_message() };
-                stream.sender.send(&run_frame(ledger, first)).await.unwrap();
-                stream.sender.send(&Frame::message(kind::MISSING, &missing)).await.unwrap();
-            }
-            stream.sender.finish();
-        }
-    }
-
-    #[tokio::test]
-    async fn the_filter_is_applied_here_if_the_bookie_ignores_it() {
-        let (deadlines, budgets) = Default::default();
-        let (bookies, catalog) = test_bookie::start(EarlierBookie, deadlines, budgets).await;
-        let ledger = test_ledger::create_ledger(&catalog).await.value;
-        let request = Request {
-            id: 1,
-            bookie: ledger.last_fragment().ensemble[0],
-            from: EntryId::FIRST,
-            to: EntryId::new(7),
-            stripes: Stripes::of_entries(4, [0, 1]),
-            credit: 1 << 20,
-            is_short: true,
-        };
-        let (events, mut received) = mpsc::channel(100);
-        RangeStream::new(bookies.connections(), (&ledger).into(), request, Duration::MAX, events)
-            .run()
-            .await;
-
-        let mut ids = Vec::new();
-        loop {
-            match received.recv().await.unwrap().1 {
-                RangeEvent::Entries(slices) => {
-                    ids.extend(slices.iter().flat_map(|it| EntryId::each(it.ids())))
-                }
-                RangeEvent::Late => {}
-                RangeEvent::Finished => break,
-                RangeEvent::Refused(why) | RangeEvent::Unresponsive(why) => panic!("{why}"),
-            }
-        }
-        assert_eq!(ids, [0, 1, 4, 5].map(EntryId::new));
     }
 }

@@ -26,9 +26,11 @@ pub struct CreateOptions {
     pub strict_racks: bool,
     /// The namespace under which the ledger is listed. Default: `default`.
     pub namespace: String,
-    /// The [custom metadata](Self::with_custom_metadata), together with the placement rule of
-    /// [`with_group`](Self::with_group) and [`with_survive_rack_loss`](Self::with_survive_rack_loss).
-    #[deprecated = "setting this field drops the placement rule: use `with_custom_metadata`"]
+    /// Whether no rack may have an ack quorum of any entry.
+    pub survive_rack_loss: bool,
+    /// The group of the bookies that store the ledger.
+    pub group: Option<Group>,
+    /// The [custom metadata](Self::with_custom_metadata).
     pub custom_metadata: BTreeMap<String, Bytes>,
     /// An idempotency key: if a call fails, the same client can retry it with the same id without creating a
     /// second ledger.
@@ -36,19 +38,19 @@ pub struct CreateOptions {
 }
 
 impl Default for CreateOptions {
-    #[expect(deprecated, reason = "the field is deprecated only outside this file")]
     fn default() -> Self {
         Self {
             replication: Replication::DEFAULT,
             strict_racks: false,
             namespace: "default".to_owned(),
+            survive_rack_loss: false,
+            group: None,
             custom_metadata: BTreeMap::new(),
             request: None,
         }
     }
 }
 
-#[expect(deprecated, reason = "the field is deprecated only outside this file")]
 impl CreateOptions {
     /// Sets the ensemble size, write quorum and ack quorum.
     #[must_use]
@@ -78,21 +80,19 @@ impl CreateOptions {
     /// changed later. Keys that start with `inkfast.` are reserved.
     #[must_use]
     pub fn with_custom_metadata(self, custom_metadata: BTreeMap<String, Bytes>) -> Self {
-        Self { custom_metadata: self.custom_placement().added_to(custom_metadata), ..self }
+        Self { custom_metadata, ..self }
     }
 
     /// Sets whether no rack may have an ack quorum of any entry. See [`LogOptions`](crate::LogOptions).
     #[must_use]
     pub fn with_survive_rack_loss(self, survive_rack_loss: bool) -> Self {
-        let placement = Placement { survive_rack_loss, ..self.custom_placement() };
-        Self { custom_metadata: placement.added_to(self.custom_metadata), ..self }
+        Self { survive_rack_loss, ..self }
     }
 
     /// Sets the group of the bookies that store the ledger.
     #[must_use]
     pub fn with_group(self, group: impl Into<Option<Group>>) -> Self {
-        let placement = Placement { group: group.into(), ..self.custom_placement() };
-        Self { custom_metadata: placement.added_to(self.custom_metadata), ..self }
+        Self { group: group.into(), ..self }
     }
 
     /// Fails if the namespace or the custom metadata cannot be stored.
@@ -101,13 +101,9 @@ impl CreateOptions {
         check_custom_size(&self.stored_custom_metadata())
     }
 
-    /// Returns the part of the placement rule that has no field of its own.
-    fn custom_placement(&self) -> Placement {
-        Placement::of_custom(&self.custom_metadata)
-    }
-
     pub(super) fn placement(&self) -> Placement {
-        Placement { strict_racks: self.strict_racks, ..self.custom_placement() }
+        let Self { strict_racks, survive_rack_loss, group, .. } = *self;
+        Placement { strict_racks, survive_rack_loss, group }
     }
 
     /// Returns the custom metadata to store, which includes the whole placement rule.

@@ -23,9 +23,6 @@ pub struct LogInfo {
     pub first: u64,
     /// The position after the last record that is known to be confirmed.
     pub end: u64,
-    /// The former name of `end`.
-    #[deprecated = "use `end`"]
-    pub next: u64,
     /// The epoch of the last writer.
     pub epoch: u64,
     /// The name in the certificate of the last writer.
@@ -124,11 +121,9 @@ impl LogInfo {
         // The announcement of an earlier writer may stay until its lease expires, and does not count.
         let announced = announced.filter(|leader| leader.epoch == log.epoch.get());
         let last_ledger = ledgers.last().copied().flatten();
-        #[expect(deprecated, reason = "older programs read `next`")]
         Self {
             first: log.first(),
             end,
-            next: end,
             epoch: log.epoch.get(),
             writer: last_ledger.map(|ledger| ledger.owner.clone()).unwrap_or_default(),
             announcement: announced.map(|leader| leader.announcement.clone()),

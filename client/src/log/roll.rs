@@ -17,8 +17,8 @@ impl Log {
     /// A live writer continues in a new segment, and is not fenced. If no bookie has seen the writer for 10 s, a
     /// bookie recovers the segment. Neither needs writable bookies.
     ///
-    /// Fails with [`Error::TimedOut`] after [`Deadlines::recovery`](crate::Deadlines::recovery), for example
-    /// because the writer is older than release 0.1.3. The request then remains in effect.
+    /// Fails with [`Error::TimedOut`] after [`Deadlines::recovery`](crate::Deadlines::recovery). The request
+    /// then remains in effect.
     pub async fn roll(&self) -> Result<u64, Error> {
         let connections = self.client.connections();
         let deadline = connections.deadlines().recovery;
@@ -26,8 +26,7 @@ impl Log {
             let outcome = connections.clock().timeout(deadline, self.request_roll()).await;
             outcome.unwrap_or_else(|| {
                 let what = format!(
-                    "waiting for the segment of log {} to end ({deadline:?}); check `inkfast status`, \
-                     and restart its writer if that is older than 0.1.3",
+                    "waiting for the segment of log {} to end ({deadline:?}); check `inkfast status`",
                     self.name
                 );
                 Err(Error::TimedOut { what })

@@ -292,13 +292,6 @@ impl LogWriter {
         self.log().client.runtime().run(self.check_current()).await
     }
 
-    /// Verifies with the metastore that no other client has taken over, like
-    /// [`ensure_linearizable`](Self::ensure_linearizable), but does not wait for unconfirmed records.
-    #[deprecated = "use `ensure_linearizable`"]
-    pub async fn current(&self) -> Result<u64, Error> {
-        self.log().client.runtime().run(self.check_current()).await
-    }
-
     /// Waits for a flush, but not for the outcome of the records once the writer has failed.
     pub(super) async fn unless_failed(
         &self,
@@ -353,12 +346,6 @@ impl LogWriter {
     #[doc(hidden)]
     pub fn warn_of_unconfirmed(&self) {
         self.writer.warn_of_unconfirmed();
-    }
-
-    /// The former name of [`closed`](Self::closed).
-    #[deprecated = "use `closed`"]
-    pub async fn fenced(&self) -> Error {
-        self.closed().await
     }
 
     /// Waits until all records are confirmed, and closes the log's ledger so that the next writer does not have

@@ -49,7 +49,6 @@ impl Addresses {
             Err(error) => return Err(Error::file(&path, &error)),
         };
 
-        // The first member has its own key, for compatibility with older files that have only one member.
         let AddressesFile { metastore, more_metastores, bookies } =
             toml::from_str(&text).map_err(|error| Error::file(&path, &error))?;
         let metastores = [metastore].into_iter().chain(more_metastores).collect();
@@ -58,7 +57,6 @@ impl Addresses {
 
     /// Writes `cluster.toml` and `client.toml`.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Error> {
-        // The first member has its own key, for compatibility with older files that have only one member.
         let Some((metastore, more_metastores)) = self.metastores.split_first() else {
             return Err(Error::Metastores(0));
         };

@@ -41,7 +41,7 @@ pub use test_disk::{HangingSyncs, MemoryDisk, Unsynced};
 /// The alignment of [`DiskFile::write_blocks`]: a multiple of the common sector sizes.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The file that [`test_write`] writes. Earlier releases ignore it.
+/// The file that [`test_write`] writes.
 pub const PROBE_FILE: &str = ".probe";
 
 /// Writes and syncs a byte. Without a write, an idle server would not notice that its disk fails or hangs. A full
@@ -83,7 +83,7 @@ pub trait Disk: Send + Sync {
     /// Locks a file for as long as the disk is open, and creates it if it is missing. Fails with
     /// `ResourceBusy` while another process holds the lock.
     ///
-    /// The directory itself is already locked; this excludes programs that lock only the file. The default
+    /// On a network file system, this excludes other machines, which the lock of the directory does not. The default
     /// implementation does nothing, which suits disks that no other process can open.
     fn lock_file(&self, _name: &str) -> io::Result<()> {
         Ok(())

@@ -205,9 +205,9 @@ impl MetastoreServer {
     }
 
     /// Opens the directory, starts Raft and the background tasks, serves requests, and joins the cluster if needed.
-    async fn start_member(mut config: Config, options: Options) -> Result<Self, Error> {
-        let wildcard = choose_advertised_address(&mut config).await?;
+    async fn start_member(config: Config, options: Options) -> Result<Self, Error> {
         let advertised = config.advertise.as_slice();
+        check_listen_address(&config.net, &config.listen, advertised).await?;
         if let Some(warning) = loopback_warning(&config.net, &config.listen, advertised).await {
             tracing::warn!("{warning}");
         }
@@ -242,16 +242,6 @@ impl MetastoreServer {
         let transport = Arc::new(WireTransport::new(endpoint.clone()));
         let (mut service, consensus) =
             MetastoreService::start(local.clone(), &storage, transport.clone()).await?;
-        if let Some(wildcard) = wildcard {
-            // Other members could not reach this one on loopback.
-            if consensus.status().members.len() > 1 {
-                return Err(wildcard);
-            }
-            tracing::warn!(
-                "advertising loopback instead of a wildcard address: for other machines, set `--advertise` to this \
-                 machine's name or address"
-            );
-        }
         service.guard = options.guard;
         service.rack = options.rack;
         let generation_publisher =
@@ -338,28 +328,5 @@ impl MetastoreServer {
         self.tasks.shutdown().await;
         self.storage.close().await;
         tracing::info!(address = %self.address, "metastore stopped");
-    }
-}
-
-/// Sets the address to advertise in place of that of the socket, which is never a wildcard.
-///
-/// Up to 0.1.7, a member without others could advertise a wildcard, which only its own machine can use. It gets loopback
-/// instead. The result is then the error with which the start must fail if the member has others.
-async fn choose_advertised_address(config: &mut Config) -> Result<Option<Error>, Error> {
-    let Config { net, listen, advertise, join, .. } = config;
-    let checked = check_listen_address(net, listen, advertise.as_slice()).await;
-    let port = advertise.as_ref().and_then(|address| Some(address.rsplit_once(':')?.1));
-    match (checked, port) {
-        (Err(error @ inkfast_wire::Error::UnspecifiedAddress { .. }), Some(port))
-            if join.is_empty() =>
-        {
-            *advertise =
-                check_listen_address(net, listen, &[format!("127.0.0.1:{port}")]).await?.pop();
-            Ok(Some(error.into()))
-        }
-        (checked, _) => {
-            *advertise = checked?.pop();
-            Ok(None)
-        }
     }
 }

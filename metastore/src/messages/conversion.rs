@@ -160,9 +160,7 @@ impl TryFrom<proto::Status> for MemberStatus {
             log: message.log,
             applied: message.applied,
             revision: Version::new(message.revision),
-            // This is the version of the operations that the member can apply. Earlier releases apply version 1,
-            // but report none, which decodes as 0.
-            version: message.version.max(1),
+            version: message.version,
             members: message
                 .members
                 .into_iter()

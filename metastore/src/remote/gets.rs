@@ -115,8 +115,6 @@ impl Gets {
                         outcomes.push(Ok(entry));
                     }
                 }
-                // A member of an earlier release does not know the request, so the keys are read singly below.
-                Err(Error::BadRequest { .. }) => {}
                 Err(error) => return vec![Err(error); keys.len()],
             }
         }

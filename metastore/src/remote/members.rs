@@ -243,7 +243,7 @@ impl Member {
         let report = status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
         self.check_responder(&report.status);
         // The member names its release in the handshake, not in the status.
-        let release = connection.release().map(str::to_owned);
+        let release = Some(connection.release().to_owned());
         Ok((connection, MemberReport { release, ..report }))
     }
 

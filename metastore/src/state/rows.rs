@@ -9,7 +9,7 @@
 //! | `s` name | the next number of the sequence |
 //! | `r` request | the response to the request, for its retries |
 //! | `o` serial | the id and time of a completed request, oldest first |
-//! | `g` | the generation: a row of its own, since earlier releases keep rows that they do not know |
+//! | `g` | the generation |
 //!
 //! Numbers in row keys are big-endian, so that they sort. Values are protobuf messages.
 

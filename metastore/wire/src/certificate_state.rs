@@ -15,7 +15,7 @@ pub struct CertificateState {
     /// When the certificate in use expires, or an intermediate certificate if that is earlier.
     pub ends_at_ms: u64,
     /// When renewal is due: the last third of a certificate's lifetime, at most 30 days. For a chain, it
-    /// is the earliest such time. `None` if an earlier release reported the state; 30 days apply then.
+    /// is the earliest such time. `None` in a stored registration of an early release; 30 days apply then.
     pub renew_at_ms: Option<u64>,
     /// Why the files on disk are not in use, if they have changed and were rejected.
     pub rejected: Option<String>,

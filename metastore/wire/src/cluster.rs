@@ -38,7 +38,7 @@ pub(crate) struct Origin {
     pub(crate) is_metastore: bool,
     /// The generation of its data.
     pub(crate) generation: Option<u64>,
-    /// The newest generation that it knows. Earlier releases do not say it.
+    /// The newest generation that it knows.
     pub(crate) newest: Option<u64>,
 }
 
@@ -101,8 +101,7 @@ impl KnownCluster {
     /// Each restore of the metastore begins a higher generation.
     fn check_generation(&self, server: &Origin) -> Result<(), String> {
         let newest = self.newest();
-        // An earlier release reports neither field, and counts as generation 0.
-        let has_no_data = server.generation.is_none() && server.newest.is_some();
+        let has_no_data = server.generation.is_none();
         // In generation 0 nothing was ever restored, and a member without data is accepted.
         if has_no_data && newest > 0 {
             return Err("this metastore has not joined its cluster yet".into());

@@ -43,30 +43,25 @@ pub struct Connection {
     quinn: quinn::Connection,
     peer: Arc<Peer>,
     origin: Origin,
-    release: Option<Arc<str>>,
+    release: Arc<str>,
     /// Each direction of an open stream holds a weak reference to this.
     streams: Arc<()>,
 }
 
 impl Connection {
-    pub(crate) fn new(
-        quinn: quinn::Connection,
-        peer: Peer,
-        origin: Origin,
-        release: Option<String>,
-    ) -> Self {
+    pub(crate) fn new(quinn: quinn::Connection, peer: Peer, origin: Origin, release: &str) -> Self {
         Self {
             quinn,
             peer: Arc::new(peer),
             origin,
-            release: release.map(Arc::from),
+            release: release.into(),
             streams: Arc::default(),
         }
     }
 
-    /// Returns the server's release, such as `0.1.3`. Earlier releases do not report it.
-    pub fn release(&self) -> Option<&str> {
-        self.release.as_deref()
+    /// Returns the server's release, such as `0.2.0`.
+    pub fn release(&self) -> &str {
+        &self.release
     }
 
     /// Returns the server at the other end.

@@ -3,11 +3,7 @@
 use std::{
     fmt, io,
     net::SocketAddr,
-    ops::RangeInclusive,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -16,7 +12,7 @@ use uuid::Uuid;
 
 use crate::sync::Mutex;
 use crate::{
-    Backoff, Connection, Error, Identity, LossLimit, Net, PROTOCOL_VERSIONS, PeerName, Role,
+    Backoff, Connection, Error, Identity, LossLimit, Net, PeerName, Role,
     cluster::{KnownCluster, Origin, OwnGeneration},
     error::CLOSE_DONE,
     handshake,
@@ -68,8 +64,6 @@ struct Inner {
     cluster: KnownCluster,
     /// The roles whose connections are accepted.
     roles: &'static [Role],
-    /// The newest version of the protocol that is spoken.
-    newest_version: AtomicU32,
     /// The last server that has looked for its cluster at this member without one, and when.
     seeker: Mutex<Option<(String, Instant)>>,
 }
@@ -92,25 +86,22 @@ pub struct ServerConfig {
     pub roles: &'static [Role],
 }
 
-/// Checks that a server can listen on an address, and returns those of its `advertised` addresses that are no wildcards,
-/// such as `0.0.0.0:7000`. If there are none, the server advertises the address of its socket.
+/// Checks that a server can listen on an address, and that it advertises no wildcard, such as `0.0.0.0:7000`. Without
+/// `advertised` addresses, a server advertises the address of its socket.
 ///
-/// Fails if that is a wildcard too, or if the address is still in use after 10 s. The address is released again. Use
-/// this to fail early in a server that has work to do before it listens.
+/// Also fails if the address is still in use after 10 s. The address is released again. Use this to fail early in a
+/// server that has work to do before it listens.
 pub async fn check_listen_address(
     net: &Net,
     listen: &str,
     advertised: &[String],
-) -> Result<Vec<String>, Error> {
+) -> Result<(), Error> {
     let addresses = Resolver::new(net).resolve(listen).await?;
-    let (wildcards, usable): (Vec<_>, Vec<_>) =
-        advertised.iter().cloned().partition(|address| is_wildcard(address));
-    if usable.is_empty() && addresses[0].ip().to_canonical().is_unspecified() {
-        let address = wildcards.first().map_or(listen, String::as_str).to_owned();
-        return Err(Error::UnspecifiedAddress { address });
+    if let Some(wildcard) = advertised.iter().find(|address| is_wildcard(address)) {
+        return Err(Error::UnspecifiedAddress { address: wildcard.clone() });
     }
-    for address in wildcards {
-        tracing::warn!(address, "not advertising a wildcard address");
+    if advertised.is_empty() && addresses[0].ip().to_canonical().is_unspecified() {
+        return Err(Error::UnspecifiedAddress { address: listen.to_owned() });
     }
 
     if let [address, unused_addresses @ ..] = &addresses[..]
@@ -120,7 +111,7 @@ pub async fn check_listen_address(
         tracing::info!(%listen, %address, not = ?unused_addresses, "listening only on the host name's first address");
     }
     bind(net, listen).await?;
-    Ok(usable)
+    Ok(())
 }
 
 /// Returns whether the host of `host:port` stands for all addresses. Resolvers take short forms such as `0` for that too.
@@ -224,7 +215,6 @@ impl Endpoint {
             instance,
             cluster: KnownCluster::default(),
             roles,
-            newest_version: AtomicU32::new(*PROTOCOL_VERSIONS.end()),
             seeker: Mutex::default(),
         });
         Ok(Self {
@@ -314,12 +304,6 @@ impl Endpoint {
     pub fn set_own_generation(&self, generation: Option<u64>) {
         let generation = generation.map_or(OwnGeneration::NoData, OwnGeneration::Known);
         self.inner.cluster.set_own(generation);
-    }
-
-    /// Limits the protocol version, to imitate an earlier release in upgrade tests.
-    #[doc(hidden)]
-    pub fn limit_version(&self, newest: u32) {
-        self.inner.newest_version.store(newest, Ordering::Relaxed);
     }
 
     /// Closes all connections with a reason, refuses new ones, and frees the address.
@@ -450,10 +434,6 @@ impl Endpoint {
 
     pub(crate) fn instance(&self) -> Uuid {
         self.inner.instance
-    }
-
-    pub(crate) fn versions(&self) -> RangeInclusive<u32> {
-        *PROTOCOL_VERSIONS.start()..=self.inner.newest_version.load(Ordering::Relaxed)
     }
 
     pub(crate) fn roles(&self) -> &'static [Role] {

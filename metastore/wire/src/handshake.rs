@@ -16,12 +16,15 @@ use crate::{
 };
 
 /// The protocol versions that this release supports. A connection uses the highest version that
-/// both sides support: [`Peer::version`]. A server accepts clients of all released versions.
-pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=4;
+/// both sides support: [`Peer::version`].
+pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 4..=4;
 
-/// The oldest version that a client offers, which is that of release 0.1.3. So older servers refuse the connection, and
-/// no request needs a fallback for them.
-const OFFERED_VERSION_MIN: u32 = 3;
+/// The releases that speak a supported version of the protocol, but whose servers lack features that clients rely on.
+const UNSUPPORTED_RELEASES: [&str; 2] = ["0.1.6", "0.1.7"];
+
+/// What to do about a peer from before the previous release.
+const UPGRADE_ADVICE: &str = "first upgrade all daemons and programs to 0.1.8, or else stop them all, and start them \
+                              with the new release";
 
 /// The cluster id of a metastore member that waits for a cluster. Such a member accepts only clients with this id, and
 /// tells all others what it waits for.
@@ -57,7 +60,7 @@ pub(crate) async fn connect(
     };
 
     match check_welcome(endpoint, &quinn, &welcome, expected_instance) {
-        Ok((peer, origin)) => Ok(Connection::new(quinn, peer, origin, welcome.release)),
+        Ok((peer, origin)) => Ok(Connection::new(quinn, peer, origin, welcome.release())),
         Err(why) => {
             quinn.close(CLOSE_REFUSED, why.as_bytes());
             Err(Error::WrongPeer { address, why })
@@ -71,11 +74,9 @@ async fn exchange_hello(
     quinn: &quinn::Connection,
     expected_instance: Option<Uuid>,
 ) -> Result<Welcome, Error> {
-    let versions = endpoint.versions();
     let hello = Hello {
-        // A test may limit the endpoint to an older version. The `min` keeps the range from being empty then.
-        version_min: OFFERED_VERSION_MIN.min(*versions.end()),
-        version_max: *versions.end(),
+        version_min: *PROTOCOL_VERSIONS.start(),
+        version_max: *PROTOCOL_VERSIONS.end(),
         cluster: endpoint.cluster().map(encode_uuid),
         instance: encode_uuid(endpoint.instance()),
         expected_instance: expected_instance.map(encode_uuid),
@@ -113,8 +114,14 @@ fn check_welcome(
 ) -> Result<(Peer, Origin), String> {
     let name = certified_name(quinn)?;
     let version = welcome.version;
-    if !endpoint.versions().contains(&version) {
+    if !PROTOCOL_VERSIONS.contains(&version) {
         return Err(format!("the server chose protocol version {version}, which was not offered"));
+    }
+    let release = welcome.release();
+    if UNSUPPORTED_RELEASES.contains(&release) {
+        return Err(format!(
+            "the server runs release {release}, which is too old: {UPGRADE_ADVICE}"
+        ));
     }
 
     let instance = decode_uuid(&welcome.instance)?;
@@ -208,7 +215,7 @@ fn check_hello(endpoint: &Endpoint, name: PeerName, hello: &Hello) -> Result<(Pe
     }
 
     let offered_versions = hello.version_min..=hello.version_max;
-    let version = common_version(&offered_versions, &endpoint.versions())?;
+    let version = common_version(&offered_versions, &PROTOCOL_VERSIONS)?;
 
     // A client that does not know its cluster's id yet sends none.
     let client_cluster = hello.cluster.as_deref().map(decode_uuid).transpose()?;
@@ -242,9 +249,10 @@ fn common_version(
     if client_versions.contains(&highest) && server_versions.contains(&highest) {
         return Ok(highest);
     }
+    let advice =
+        if highest < *server_versions.start() { UPGRADE_ADVICE } else { "upgrade the server" };
     Err(format!(
-        "no common protocol version: the client supports {client_versions:?}, the server {server_versions:?}; upgrade \
-         the older one"
+        "no common protocol version: the client supports {client_versions:?}, the server {server_versions:?}; {advice}"
     ))
 }
 

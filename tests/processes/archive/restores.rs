@@ -225,16 +225,13 @@ fn repeated_restores_reuse_no_position_and_keep_their_gaps() {
 }
 
 #[test]
-fn records_are_archived_even_if_the_notes_of_trims_are_refused() {
+fn an_archiver_fails_if_the_notes_of_trims_are_refused() {
     let cluster = Cluster::start(3);
     append(&cluster, "orders", 10);
     run(&cluster, "archive init ./bucket").expect_success();
     fs::write(cluster.home().join("bucket/trims"), "").unwrap();
     let copy = run(&cluster, "archive copy ./bucket orders");
-    assert!(copy.stderr.contains("trims/orders"), "{copy}");
-    copy.expect_success();
-    let last = run(&cluster, "archive read ./bucket orders --from 9").expect_success();
-    assert!(!last.is_empty());
+    assert!(copy.status == Some(1) && copy.stderr.contains("trims/orders"), "{copy}");
 }
 
 #[test]

@@ -86,15 +86,6 @@ impl Guard for SimulatedGuard {
         CatalogGuard.defer(caller, transaction, read)
     }
 
-    fn defer_read(
-        &self,
-        caller: &PeerName,
-        found: &KeyValue,
-        read: &ReadKey<'_>,
-    ) -> Result<Option<String>, StateError> {
-        CatalogGuard.defer_read(caller, found, read)
-    }
-
     fn complete(
         &self,
         caller: &PeerName,

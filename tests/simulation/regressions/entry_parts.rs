@@ -29,6 +29,7 @@ fn first_refusal(streams: usize, part_bytes: usize) -> Option<String> {
             ledger: ledger.get(),
             writer: Some(metadata.writer.0.as_bytes().to_vec()),
             fragment: Some(FragmentDescriptor::new(metadata.replication, metadata.last_fragment())),
+            resumes_at: Some(0),
             ..OpenSession::default()
         };
         let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None);

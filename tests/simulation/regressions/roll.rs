@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use futures::future::{join_all, join3};
+use futures::future::{join, join_all};
 use inkfast::ledger::LedgerState;
 use inkfast::{Log, LogOptions, Retention};
 use tokio::time::{Instant, sleep};
@@ -29,12 +29,7 @@ fn a_log_is_current_while_it_is_rolled() {
                 }
             };
             let look = async { while writer.ensure_linearizable().await.unwrap() < 500 {} };
-            #[expect(
-                deprecated,
-                reason = "it does not wait for the appends, so it meets more rolls"
-            )]
-            let look_at_once = async { while writer.current().await.unwrap() < 500 {} };
-            join3(write, look, look_at_once).await;
+            join(write, look).await;
             log.info().await.unwrap().segments
         });
         let segments = scenario.finish(written);

@@ -2,7 +2,7 @@
 //!
 //! | Command | Effect |
 //! |---|---|
-//! | `bookie NAME... [rack=] [group=] [replaces=] [renew=MS] [expires=MS] [release=]` | adds running bookies at `NAME:1`, of an earlier release if that is given |
+//! | `bookie NAME... [rack=] [group=] [replaces=] [renew=MS] [expires=MS]` | adds running bookies at `NAME:1` |
 //! | `set STATE NAME...` | see [`Cluster::set`] |
 //! | `ledger NAME... [log=] [state=] [RULE]` | adds a ledger on these bookies; a closed one has ten entries, and an abandoned one is open |
 //! | `options LOG [RULE]`, `seal LOG` | stores the options of a log, or seals it |
@@ -100,9 +100,7 @@ impl Cluster {
             addresses: vec![format!("{}:1", replaced.as_deref().unwrap_or(name))],
             rack: option(command, "rack"),
             group: option(command, "group"),
-            room_bytes: (option::<String>(command, "release").as_deref() != Some("0.1.3"))
-                .then_some(1 << 40),
-            ranks_by_replicas: option::<String>(command, "release").is_none(),
+            room_bytes: Some(1 << 40),
             certificate_renew_at_ms: option(command, "renew"),
             certificate_ends_at_ms: option(command, "expires"),
             ..Registration::default()

@@ -40,7 +40,7 @@ impl Search {
         self.found.iter().filter_map(|(kind, Found { sample, has_open })| {
             let ledgers = sample.describe("ledger")?;
 
-            // Only its writer can move the fragment that is being written, and earlier releases do not.
+            // Only its writer can move the fragment that is being written.
             let open_advice = if *has_open {
                 "; if an open ledger stays listed for minutes, run `inkfast log roll LOG`, or close the ledger"
             } else {

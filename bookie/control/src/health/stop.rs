@@ -315,9 +315,7 @@ impl Remaining<'_> {
             return false;
         }
         let Some(holder) = self.holder(bookie, ledger) else { return false };
-        // A bookie of an earlier release, which registers no room, does not report which ledgers it still refills.
-        let is_unsure = holder.is_refilling && holder.entry.registration.room_bytes.is_none();
-        holder.is_available() && !is_unsure && !holder.incomplete.contains_key(&ledger)
+        holder.is_available() && !holder.incomplete.contains_key(&ledger)
     }
 }
 
@@ -337,7 +335,7 @@ fn describe(risk: Risk, AtRisk { ledgers, waited_for, misplaced }: &AtRisk) -> O
     } else if let Some(misplaced) = misplaced.describe("misplaced ledger") {
         format!(
             "wait a few minutes for the move of {misplaced} to other racks; close those that stay open in \
-             `inkfast ledger list --state misplaced`, because writers of older releases do not move"
+             `inkfast ledger list --state misplaced`"
         )
     } else if matches!(risk, Risk::Writer | Risk::WriteBack) {
         "stop fewer bookies at once, or add a bookie".to_owned()

@@ -235,12 +235,10 @@ fn ledgers_do_not_move_to_the_first_bookie_with_a_label() {
 }
 
 #[test]
-fn the_scanner_is_neither_down_nor_of_an_earlier_release() {
-    let bookies = [(true, true), (true, true), (true, false), (false, true)];
+fn the_scanner_is_the_last_running_bookie() {
     let mut roster = Roster::default();
-    for (number, (is_upgraded, is_running)) in bookies.into_iter().enumerate() {
-        let mut entry = RosterEntry { is_running, ..RosterEntry::default() };
-        entry.registration.corrects_all_ledgers = is_upgraded;
+    for (number, is_running) in [true, true, false].into_iter().enumerate() {
+        let entry = RosterEntry { is_running, ..RosterEntry::default() };
         roster.bookies.insert(bookie(number), entry);
     }
     let scanners: Vec<_> = (0..5).filter(|number| is_scanner(&roster, bookie(*number))).collect();

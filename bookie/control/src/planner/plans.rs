@@ -36,8 +36,7 @@ impl Targets {
     pub(crate) fn new(roster: Arc<Roster>, intents: &Intents) -> Self {
         let writable = roster.bookies.iter().filter(|(_, entry)| entry.is_writable());
         // A bookie registers a change of its room only when that exceeds an eighth, so we count on seven eighths.
-        let room =
-            writable.filter_map(|(id, entry)| Some((*id, entry.registration.room_bytes? / 8 * 7)));
+        let room = writable.map(|(id, entry)| (*id, entry.registration.room_bytes() / 8 * 7));
         let mut targets =
             Self { room: Mutex::new(room.collect()), roster, failures: BTreeMap::new() };
 
@@ -178,14 +177,9 @@ pub(crate) fn replace(
     }
 
     let group = rule.placement.group.map(|group| format!(" in group {group}")).unwrap_or_default();
-    let mut writable = bookies.roster.bookies.values().filter(|entry| entry.is_writable());
-
-    // A bookie of an earlier release registers no room, and is never a target.
-    let has_earlier_release = writable.any(|entry| entry.registration.room_bytes.is_none());
-    let upgrade = if has_earlier_release { ", or must be upgraded first" } else { "" };
     Err(Error::NotEnoughBookies(format!(
         "cannot re-replicate ledger {id}: every writable bookie{group} already has a replica, or has too \
-         little free space{upgrade}"
+         little free space"
     )))
 }
 

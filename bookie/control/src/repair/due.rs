@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::Error;
 use inkfast_catalog::moves::{Intent, Move};
-use inkfast_catalog::roster::{Roster, RosterEntry};
+use inkfast_catalog::roster::Roster;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::Instant;
 
@@ -15,8 +15,7 @@ use super::owner::owner;
 use crate::availability::{self, Availability};
 use crate::planner::plans::{self, Targets};
 
-// Intents store these values, and the bookies of all releases compare them. Up to 0.1.7, the urgency of a ledger is 2
-// plus the number of its bookies that are down or marked, whatever its write quorum.
+// Intents store these values, and the bookies of two releases compare them during an upgrade, so they must not change.
 
 /// The urgency of a repair that has failed before. Moves that are no repairs have 0.
 pub(crate) const URGENCY_MIN: u32 = 1;
@@ -25,7 +24,7 @@ const URGENCY_COMPLETE: u32 = 2;
 /// The urgency of a ledger that lacks a replica, but has at least two of each entry. An open ledger on a drained bookie
 /// counts as such, because the bookie may have refused entries without being marked yet.
 const URGENCY_LACKING: u32 = 3;
-/// The urgency of a ledger that lacks a replica, and has an entry with only one. It is above any that 0.1.7 gives.
+/// The urgency of a ledger that lacks a replica, and has an entry with only one.
 const URGENCY_ONE_LEFT: u32 = 100;
 /// The urgency of a ledger that has an entry without a complete replica.
 const URGENCY_NONE_LEFT: u32 = 101;
@@ -48,8 +47,6 @@ pub(crate) struct Ranks(BTreeMap<LedgerId, (u32, BTreeSet<BookieId>)>);
 pub(crate) struct Roles {
     /// The bookies that share the work.
     pub(crate) running: BTreeSet<BookieId>,
-    /// Those of them that rank ledgers by the replicas that are left.
-    pub(crate) ranking: BTreeSet<BookieId>,
     /// The bookies that have been down for longer than the repair delay, or are down and await a drain.
     pub(crate) lost: BTreeSet<BookieId>,
     pub(crate) drained: BTreeSet<BookieId>,
@@ -85,7 +82,6 @@ impl Outages {
         let lost = self.0.iter().filter(is_lost);
         Roles {
             running: roster.select(|entry| entry.is_running).collect(),
-            ranking: roster.select(is_ranking).collect(),
             lost: lost.map(|(bookie, _)| *bookie).collect(),
             drained: roster.select(|entry| entry.is_drained).collect(),
         }
@@ -140,7 +136,6 @@ impl Roles {
         let down = roster.select(|entry| !entry.is_running);
         Self {
             running: roster.select(|entry| entry.is_running).collect(),
-            ranking: roster.select(is_ranking).collect(),
             lost: down.filter(|bookie| self.lost.contains(bookie)).collect(),
             drained: roster.select(|entry| entry.is_drained).collect(),
         }
@@ -152,9 +147,6 @@ impl Roles {
     }
 
     /// Returns the ledgers of leaving bookies that the bookie `own` plans for. They are not ranked yet.
-    ///
-    /// The bookies that rank by replicas share all ledgers among themselves. So if a bookie of an earlier release plans
-    /// a repair with too low an urgency, one of them raises it.
     pub(crate) fn due(&self, own: BookieId, listed: &Leaving) -> Vec<Due> {
         let mut leaving_by_ledger = BTreeMap::<_, BTreeSet<_>>::new();
         for bookie in self.leaving() {
@@ -175,9 +167,9 @@ impl Roles {
         due
     }
 
-    /// Returns the bookie of this release that plans the repair of a ledger.
+    /// Returns the bookie that plans the repair of a ledger.
     pub(crate) fn planner_of(&self, ledger: LedgerId) -> Option<BookieId> {
-        owner(ledger, &self.ranking)
+        owner(ledger, &self.running)
     }
 
     /// Returns an intent without its obsolete moves, if it has any.
@@ -203,10 +195,6 @@ impl Roles {
             Intent { moves: kept.cloned().collect(), ..*intent }
         })
     }
-}
-
-const fn is_ranking(entry: &RosterEntry) -> bool {
-    entry.is_running && entry.registration.ranks_by_replicas
 }
 
 /// Sorts ledgers so that the most urgent come first.

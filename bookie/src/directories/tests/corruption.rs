@@ -24,7 +24,7 @@ impl World {
 
     /// Damages the first entry of a ledger in the journal, and removes the index.
     async fn corruption(self, id: u64) -> Self {
-        let store = self.directories.find(ledger(id)).await.unwrap();
+        let store = self.directories.find_by_id(ledger(id)).await.unwrap();
         let mut located = store.locate(ledger(id), vec![EntryId::new(0)]).await.unwrap();
         let location = located.remove(0).1.unwrap();
         let disk = store.number();

@@ -103,7 +103,7 @@ async fn full_disk_takes_writes_again_after_its_ledger_was_deleted() {
     let (store, free_space) = world.directories.stores_with_free_space().next().unwrap();
     let compacting = tokio::spawn(compaction::run(store.clone(), free_space));
     for number in 0..3 {
-        let store = world.directories.assign(ledger(7)).await.unwrap();
+        let store = world.directories.assign_by_id(ledger(7)).await.unwrap();
         add(&store, &writer(), large_entry(7, number)).await.unwrap();
     }
     let mut read_only = world.directories.read_only();

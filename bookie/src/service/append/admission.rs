@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::access::Right;
-use inkfast_protocol::admission::Applicant;
 use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::{LedgerId, Refusal};
 use tokio::time::{Instant, sleep_until};
@@ -74,8 +73,10 @@ impl Admissions {
         }
         let lookup = Lookup::begin(&self.lookups);
 
-        let OpenSession { session: number, era, .. } = *open;
-        let AddSession { ledger, resumes_at, .. } = *session;
+        let number = open.session;
+        // In the message, 0 stands for no era.
+        let era = if open.era == 0 { None } else { Some(open.era) };
+        let ledger = session.ledger;
         let is_writer = session.is_writer();
         let directories = self.directories.clone();
         let access = self.access.clone();
@@ -92,13 +93,12 @@ impl Admissions {
                 directories.knows(ledger).await
             };
             access.check_change(ledger, &[Right::Write], is_known).await?;
-            let store = directories.assign(ledger).await?;
+            let store = directories.assign_by_id(ledger).await?;
             if !is_writer {
                 writers.admit_repair(ledger)?;
                 return Ok(Destination::of_recovery(store, ledger).await);
             }
-            let is_in_limbo = store.limbo().contains(ledger);
-            writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
+            writers.admit(ledger).await?;
             Ok(Destination::new(store))
         };
 

@@ -51,8 +51,8 @@ impl Destination {
 pub(super) struct AddSession {
     pub(super) ledger: LedgerId,
     source: Arc<AddSource>,
-    /// The writer's first unconfirmed entry, if it has sent that.
-    pub(super) resumes_at: Option<EntryId>,
+    /// The writer's first unconfirmed entry. None for a recovery.
+    resumes_at: Option<EntryId>,
     /// None for a recovery, and until the writer is admitted.
     _writer: Option<Session>,
     /// None until the store of the ledger is found.
@@ -72,33 +72,30 @@ pub(super) struct AddSession {
 }
 
 impl AddSession {
-    /// Validates the request for a session. It is from a recovery if it does not name the ledger's creation. Otherwise
-    /// it is from the writer if `open.writer` is set, and copies a replica if not.
+    /// Validates the request for a session. It is from the writer if `open.writer` is set, and otherwise from a recovery
+    /// or a bookie that copies a replica.
     pub(super) fn new(open: &OpenSession) -> Result<Self, Refusal> {
         let ledger = open.parse()?;
-        let source = match ledger.creation {
-            None => AddSource::Recovery,
-            Some(creation) => {
-                // The bookie stores the fragment, so that a lost metastore can be rebuilt. We therefore bound its size.
-                let fragment = open.fragment.clone().unwrap_or_default();
-                let is_uuid = |id: &Vec<u8>| id.len() == 16;
-                if fragment.ensemble.len() > ENSEMBLE_MAX || !fragment.ensemble.iter().all(is_uuid)
-                {
-                    return Err(bad_request("the fragment's ensemble is not a list of bookies"));
-                }
-                let label_bytes = fragment.label.as_ref().map_or(0, Message::encoded_len);
-                if label_bytes > LABEL_BYTES_MAX {
-                    return Err(bad_request("the ledger's label is too large"));
-                }
 
-                let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
-                match open.writer {
-                    Some(_) => AddSource::Writer { id: creation, fragment },
-                    None => AddSource::Replica { id: creation, fragment },
-                }
-            }
+        // The bookie stores the fragment, so that a lost metastore can be rebuilt. We therefore bound its size.
+        let fragment = open.fragment.clone().unwrap_or_default();
+        let is_uuid = |id: &Vec<u8>| id.len() == 16;
+        if fragment.ensemble.len() > ENSEMBLE_MAX || !fragment.ensemble.iter().all(is_uuid) {
+            return Err(bad_request("the fragment's ensemble is not a list of bookies"));
+        }
+        let label_bytes = fragment.label.as_ref().map_or(0, Message::encoded_len);
+        if label_bytes > LABEL_BYTES_MAX {
+            return Err(bad_request("the ledger's label is too large"));
+        }
+        if open.writer.is_some() != open.resumes_at.is_some() {
+            return Err(bad_request("a writer must say where it resumes, and only a writer may"));
+        }
+
+        let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
+        let source = match open.writer {
+            Some(_) => AddSource::Writer { id: ledger.creation, fragment },
+            None => AddSource::Replica { id: ledger.creation, fragment },
         };
-
         Ok(Self {
             ledger: ledger.id,
             source: Arc::new(source),
@@ -125,7 +122,7 @@ impl AddSession {
         writers: &Writers,
     ) -> usize {
         self.unconfirmed = unconfirmed;
-        self._writer = self.is_writer().then(|| writers.connect(self.ledger, self.resumes_at));
+        self._writer = self.resumes_at.map(|resumes_at| writers.connect(self.ledger, resumes_at));
         self.store.insert(store).number()
     }
 

@@ -36,7 +36,7 @@ impl Client {
     }
 
     pub(super) async fn open(&mut self, session: u32, ledger: u64) {
-        let open = OpenSession { session, ledger, ..OpenSession::default() };
+        let open = OpenSession { session, ledger, ..recovery_session() };
         self.send(Frame::message(kind::OPEN_SESSION, &open)).await;
     }
 
@@ -136,8 +136,9 @@ async fn acknowledgements_say_whether_a_tail_follows_the_ledger() {
 
 /// Opens a session of the ledger's writer.
 fn open_as_writer() -> Frame {
-    let writer = Some(vec![5; 16]);
-    let open = OpenSession { ledger: LEDGER, writer, ..OpenSession::default() };
+    let writer = Some(creation());
+    let open =
+        OpenSession { ledger: LEDGER, writer, resumes_at: Some(0), ..OpenSession::default() };
     Frame::message(kind::OPEN_SESSION, &open)
 }
 
@@ -174,7 +175,13 @@ async fn fence_of_a_read_survives_a_power_loss() {
     client.added(0, 0).await;
 
     let mut reads = client._pair.connection.open_stream().await.unwrap();
-    let read = Read { ledger: LEDGER, entries: vec![0], fence: true, ..Read::default() };
+    let read = Read {
+        ledger: LEDGER,
+        entries: vec![0],
+        fence: true,
+        creation: creation(),
+        ..Read::default()
+    };
     reads.sender.send(&Frame::message(kind::READ, &read)).await.unwrap();
     assert_eq!(reads.receiver.next().await.unwrap().unwrap().kind, kind::ENTRY);
     disk.lose_power_at(0);
@@ -200,7 +207,13 @@ async fn read_is_refused_if_its_fence_does_not_get_to_disk() {
     client.added(0, 0).await;
     disk.lose_power_at(0);
     let mut reads = client._pair.connection.open_stream().await.unwrap();
-    let read = Read { ledger: LEDGER, entries: vec![0], fence: true, ..Read::default() };
+    let read = Read {
+        ledger: LEDGER,
+        entries: vec![0],
+        fence: true,
+        creation: creation(),
+        ..Read::default()
+    };
     reads.sender.send(&Frame::message(kind::READ, &read)).await.unwrap();
     assert_eq!(reads.receiver.next().await.unwrap().unwrap().kind, kind::REFUSED);
 }
@@ -227,7 +240,7 @@ async fn refusals_that_the_client_does_not_read_are_bounded() {
         &BookieService::new(directories(0).await, LedgerAccess::default()),
         outcomes,
     );
-    let invalid = |session| OpenSession { session, ledger: u64::MAX, ..OpenSession::default() };
+    let invalid = |session| OpenSession { session, ledger: u64::MAX, ..recovery_session() };
     let max = u32::try_from(SESSIONS_MAX).unwrap();
     for session in 0..max {
         adds.open(&invalid(session)).await.unwrap();
@@ -246,7 +259,7 @@ async fn requests_without_entries_are_bounded() {
         &BookieService::new(directories(0).await, LedgerAccess::default()),
         outcomes,
     );
-    adds.open(&OpenSession { ledger: LEDGER, ..OpenSession::default() }).await.unwrap();
+    adds.open(&OpenSession { ledger: LEDGER, ..recovery_session() }).await.unwrap();
     for confirmed in 0..10 * FRAMES_MAX as u64 {
         adds.on_frame(session_frame(kind::SESSION, 0)).await.unwrap();
         let body = Bytes::copy_from_slice(&encode_number(confirmed));
@@ -263,7 +276,7 @@ async fn entries_that_arrive_together_belong_to_their_sessions() {
         outcomes,
     );
     for (session, ledger) in [(0, 7), (1, 8)] {
-        adds.open(&OpenSession { session, ledger, ..OpenSession::default() }).await.unwrap();
+        adds.open(&OpenSession { session, ledger, ..recovery_session() }).await.unwrap();
     }
     for (session, ledger) in [(0, 7), (1, 8), (0, 7)] {
         adds.on_frame(session_frame(kind::SESSION, session)).await.unwrap();
@@ -294,7 +307,7 @@ async fn stalled_disk_does_not_hold_up_the_ledgers_of_another() {
         client.open(session, ledger).await;
         client.add(session, ledger, [0]).await;
         client.added(session, 0).await;
-        let store = directories.find(LedgerId::new(ledger).unwrap()).await.unwrap();
+        let store = directories.find_by_id(LedgerId::new(ledger).unwrap()).await.unwrap();
         numbers.push(store.number());
     }
     assert_ne!(numbers[0], numbers[1]);

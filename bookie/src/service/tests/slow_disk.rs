@@ -23,7 +23,7 @@ async fn push() -> (MemoryDisk, Pair, Stream, JoinHandle<Served>) {
     let executor = Executor::Delayed(delay);
     let opened = LedgerDirectories::open(usable, vec![], None, 1 << 20, executor, no_ledger_ids());
     let directories = opened.await.unwrap().directories;
-    let (store, source) = (directories.store(0), Arc::new(AddSource::Recovery));
+    let (store, source) = (directories.store(0), recovery());
     let (outcomes, mut received) = mpsc::unbounded_channel();
     // The entries of another ledger are between them.
     for entry in (0..ENTRIES).flat_map(|id| [entry(LEDGER, id, 100), entry(LEDGER + 1, id, 9000)]) {
@@ -32,7 +32,14 @@ async fn push() -> (MemoryDisk, Pair, Stream, JoinHandle<Served>) {
     }
     DELAY_MS.set(100);
     let (to, credit) = (Some(ENTRIES - 1), u64::MAX);
-    let open = OpenTail { ledger: LEDGER, to, stripes: 1, credit, ..OpenTail::default() };
+    let open = OpenTail {
+        ledger: LEDGER,
+        to,
+        stripes: 1,
+        credit,
+        creation: creation(),
+        ..OpenTail::default()
+    };
     let first = Frame::message(kind::OPEN_TAIL, &open);
     let (pair, client, server) = Pair::streams(&first).await;
     let bookie = BookieService::new(directories, LedgerAccess::default());

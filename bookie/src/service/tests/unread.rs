@@ -19,17 +19,15 @@ async fn writer_continues_while_another_client_reads_no_acknowledgement() {
         LedgerDirectories::open(usable, vec![], None, memory_bytes, executor, no_ledger_ids());
     let directories = opened.await.unwrap().directories;
 
-    let open = Frame::message(
-        kind::OPEN_SESSION,
-        &OpenSession { ledger: LEDGER, ..OpenSession::default() },
-    );
+    let open =
+        Frame::message(kind::OPEN_SESSION, &OpenSession { ledger: LEDGER, ..recovery_session() });
     let (_pair, mut client, mut server) = Pair::streams(&open).await;
     fill(&mut server).await;
     let bookie = BookieService::new(directories.clone(), LedgerAccess::default());
     tokio::spawn(async move { bookie.serve_adds(open, server).await });
     client.sender.send(&session_frame(kind::SESSION, 0)).await.unwrap();
     let ledger = LedgerId::new(LEDGER).unwrap();
-    let store = directories.assign(ledger).await.unwrap();
+    let store = directories.assign_by_id(ledger).await.unwrap();
     let mut progress = store.follow(ledger).await.unwrap();
     for id in 0..20 {
         let body = entry(LEDGER, id, 1000).encoded().clone();

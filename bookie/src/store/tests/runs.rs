@@ -75,7 +75,7 @@ async fn a_range_is_located_as_each_of_its_entries_is() {
     world.store.checkpoint().await.unwrap();
     // These are only in memory: before, between and after the entries of the index.
     for ids in [0..1, 12..14, 35..45, 60..70] {
-        world.add_run(&Arc::new(AddSource::Recovery), 7, ids).await;
+        world.add_run(&recovery(), 7, ids).await;
     }
     let locate_range = async |(first, stripes): (u64, Stripes), bytes| {
         let mut found = Vec::<(EntryId, _)>::new();
@@ -112,7 +112,7 @@ async fn entries_of_runs_are_read_in_any_order_from_memory_the_index_and_a_rebui
     let mut world = World::new().await;
     world.add(&writer(1), &small(7, 0)).await.unwrap();
     world.store.checkpoint().await.unwrap();
-    assert_eq!(world.index_format(), 1, "earlier releases can read the index");
+    assert_eq!(world.index_format(), 1, "only a run needs the second format");
     world.add_run(&writer(1), 7, 1..10).await;
     world.add_run(&writer(1), 7, 11..30).await;
     for round in 0..4 {
@@ -120,7 +120,12 @@ async fn entries_of_runs_are_read_in_any_order_from_memory_the_index_and_a_rebui
         let mut expected = vec![Ok(true); 10];
         (expected[4], expected[8]) = (Err(Refusal::Absent), Err(Refusal::Absent));
         assert_eq!(read, expected, "round {round}");
-        let end = world.store.ends(vec![ledger(7).into()]).await.unwrap().remove(0);
+        let end = world
+            .store
+            .ends(vec![LedgerIdentity { id: ledger(7), creation: WriterId(Uuid::from_u128(1)) }])
+            .await
+            .unwrap()
+            .remove(0);
         assert_eq!((end.stored, end.length), (30, Some(3000)));
         if round == 1 {
             world.store.checkpoint().await.unwrap();

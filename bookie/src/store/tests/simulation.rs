@@ -107,8 +107,8 @@ impl Model {
             _ => next,
         };
         let ids: Vec<u64> = (first..first + random.u64(1..12)).collect();
-        let source = if expected.fence_sent { recovery() } else { writer(id.into()) };
-        let is_writer = *source != AddSource::Recovery;
+        let source = if expected.fence_sent { recovery_of(id.into()) } else { writer(id.into()) };
+        let is_writer = source.is_writer();
         expected.sent.extend(&ids);
         let entries: Vec<_> = ids.iter().map(|entry| sized_entry(id, *entry)).collect();
         let mut received = world.start_adds(&source, entries).await;

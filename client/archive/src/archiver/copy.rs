@@ -7,12 +7,11 @@
 //! 4. Store an object, and read it back. Only then move the cursor, on the condition of its version.
 //!
 //! A restore trusts the [notes of trims](crate::trims). For those, the log's first position is read in step 1, and its
-//! end only afterwards. The note is stored before any object, so that no log seems archived by an earlier release,
-//! unless the bucket refuses it.
+//! end only afterwards. The note is stored before any object, because a log without notes counts as archived
+//! before notes existed.
 
 use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -229,10 +228,8 @@ impl LogCopy<'_> {
         if self.archiver.noted_gaps.lock().get(self.name) == Some(&noted) {
             return Ok(());
         }
-        let outcome = self.archiver.archive.note_gap(self.archive, self.name, position).await;
-        if self.is_noted(outcome)? {
-            self.archiver.noted_gaps.lock().insert(self.name.to_owned(), noted);
-        }
+        self.archiver.archive.note_gap(self.archive, self.name, position).await?;
+        self.archiver.noted_gaps.lock().insert(self.name.to_owned(), noted);
         Ok(())
     }
 
@@ -254,31 +251,10 @@ impl LogCopy<'_> {
             note = TrimNote::UNTRIMMED;
         }
         let log = self.archiver.client.log(self.name).identity(id)?;
-        let outcome = self.archiver.archive.note_trim(self.archive, &log, note).await;
-        if self.is_noted(outcome)? {
-            let noted = Noted { first: note.first, ..noted };
-            self.archiver.noted.lock().insert(self.name.to_owned(), noted);
-        }
+        self.archiver.archive.note_trim(self.archive, &log, note).await?;
+        let noted = Noted { first: note.first, ..noted };
+        self.archiver.noted.lock().insert(self.name.to_owned(), noted);
         Ok(())
-    }
-
-    /// Returns whether a note was stored. A refusal causes only one warning per pass, because a bucket's policy from an
-    /// earlier release may allow only `logs/`. The next pass must try again, because a full bucket refuses too.
-    fn is_noted(&self, outcome: Result<(), Error>) -> Result<bool, Error> {
-        match outcome {
-            Ok(()) => Ok(true),
-            Err(error @ Error::Invalid(_)) => {
-                if !self.archiver.has_warned.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(
-                        log = self.name, %error,
-                        "trims or gaps not noted, so a restore may lack a snapshot or reuse positions: check that \
-                         the prefix trims/ is writable"
-                    );
-                }
-                Ok(false)
-            }
-            Err(error) => Err(error),
-        }
     }
 
     /// Awaits a read from the bookies. Returns `None` if it stalls for `patience`. A full link is an excuse, because

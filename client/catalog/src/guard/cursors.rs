@@ -148,7 +148,7 @@ impl Change<'_> {
     }
 
     /// Returns whether the leader must add a condition on a key, because the verdict depends on its current value.
-    /// Clients of earlier releases send no such condition. For a cursor of a live log, it is added even if the
+    /// A client cannot be trusted to send it. For a cursor of a live log, it is added even if the
     /// transaction then fails as too large. For a cursor of an unknown log, it is added only if it fits.
     ///
     /// `added` is what the leader has added to the transaction so far.
@@ -172,7 +172,7 @@ impl Change<'_> {
     }
 
     /// If a bookie trims this log, returns the condition that the log's policy is unchanged, unless the transaction has
-    /// a condition on the policy already. Bookies of earlier releases send none.
+    /// a condition on the policy already.
     fn policy_in_force(&self, name: &str) -> Result<Option<Condition>, StateError> {
         let is_trim_by_bookie = self.caller.role == Role::Bookie
             && matches!(self.log_change(name)?, Some(LogChange::Trim(_)));
@@ -228,7 +228,7 @@ impl Change<'_> {
         Ok(added)
     }
 
-    /// Returns whether an operation can be added. Earlier releases delete 1000 cursors in one transaction.
+    /// Returns whether an operation can be added.
     fn has_room(&self, added: &Transaction) -> bool {
         let operations = self.conditions.len() + self.writes.len();
         operations + added.conditions.len() + added.writes.len() < TRANSACTION_OPERATIONS_MAX

@@ -79,7 +79,7 @@ impl Change<'_> {
         }
     }
 
-    /// Returns the name of a key's log. Returns `None` if the log was deleted, and for a cursor of an earlier release
+    /// Returns the name of a key's log. Returns `None` if the log was deleted, and for a cursor without an owner
     /// until bookies have recorded close times for its log.
     pub(super) fn name_of(&self, key: &Key) -> Result<Option<String>, StateError> {
         let Some(id) = key.log_id() else { return Ok(None) };

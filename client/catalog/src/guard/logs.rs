@@ -1,7 +1,7 @@
 //! Changes of a log's metadata. The guard recognizes the operation, and checks the permission for it.
 
 use inkfast_metastore::state::StateError;
-use inkfast_protocol::log::{GAP, LOG_FORMAT_VERSION, LogMetadata, RestoreCause, Segment};
+use inkfast_protocol::log::{GAP, LOG_FORMAT_VERSION, LogMetadata, Segment};
 use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
 
 use super::{Change, Objection, written};
@@ -97,14 +97,12 @@ impl Change<'_> {
             return Ok(self.is_seal(before, after)?.then_some(LogChange::Seal));
         }
 
-        // A trim by an earlier release drops the restore's cause and state, so accept that too.
-        let without_cause = before.restored.map(|_| RestoreCause::Unknown);
         // This holds if nothing is removed but the oldest segments, and also if none is.
         let keeps_suffix = before.segments.ends_with(&after.segments)
             && after.id == before.id
             && after.epoch == before.epoch
-            && (after.restored == before.restored || after.restored == without_cause)
-            && (after.restoring == before.restoring || after.restoring.is_none());
+            && after.restored == before.restored
+            && after.restoring == before.restoring;
 
         if before.deleting {
             let continues_deletion = after.deleting && keeps_suffix;

@@ -1,14 +1,13 @@
-//! The lock of a log that is being restored from an archive. Releases up to 0.1.4 do not know it, and their command uses
-//! the admin's certificate if it has one. So the lock holds for admins too.
+//! The lock of a log that is being restored from an archive. The command uses the admin's certificate if it has one,
+//! so the lock holds for admins too.
 
+use inkfast_metastore::Transaction;
 use inkfast_metastore::guard::ReadKey;
 use inkfast_metastore::state::StateError;
-use inkfast_metastore::{KeyValue, Transaction};
 use inkfast_protocol::log::{LogMetadata, being_restored};
 use inkfast_wire::{PeerName, Role};
 
 use super::written;
-use crate::settings::StoredOptions;
 use crate::value::Value;
 use crate::{Key, Kind};
 
@@ -25,8 +24,7 @@ pub(super) fn defer(
         let Some(before) = locked(&name, read)? else { continue };
         let Some(after) = written::<LogMetadata>(write).filter(|it| !it.deleting) else { continue };
 
-        // A step of the restore keeps the restore state, or ends the restore with the same epoch and first segment. A
-        // takeover or a trim by an earlier release drops the state too, but changes one of the two.
+        // A step of the restore keeps the restore state, or ends the restore with the same epoch and first segment.
         let is_restore = after.restoring.is_some()
             || (after.epoch, after.segments[0]) == (before.epoch, before.segments[0]);
         if caller.role != Role::Admin || !is_restore {
@@ -34,30 +32,6 @@ pub(super) fn defer(
         }
     }
     Ok(None)
-}
-
-/// Defers a read of a locked log's options, with which the takeovers of earlier releases begin. If only their commit
-/// were deferred, they would fence the restore first, and their error would not say why.
-///
-/// Returns the reason to wait, or `None` if the read may proceed.
-pub(super) fn defer_read(
-    caller: &PeerName,
-    entry: &KeyValue,
-    read: &ReadKey<'_>,
-) -> Result<Option<String>, StateError> {
-    let may_take_over = matches!(caller.role, Role::Client | Role::Admin);
-    if !may_take_over || !entry.key.starts_with(Kind::Options.prefix()) {
-        return Ok(None);
-    }
-
-    let Ok(StoredOptions { log: name, .. }) = StoredOptions::of(entry) else { return Ok(None) };
-    match locked(&name, read)? {
-        // The id must match, because the options may be left over from a deleted log with the same name.
-        Some(log) if Key::Options(log.id).to_string() == entry.key => {
-            Ok(Some(being_restored(&name)))
-        }
-        _ => Ok(None),
-    }
 }
 
 fn locked(name: &str, read: &ReadKey<'_>) -> Result<Option<LogMetadata>, StateError> {

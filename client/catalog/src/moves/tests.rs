@@ -112,10 +112,7 @@ async fn the_source_erases_only_after_the_target_has_published_and_verified() {
     it.verify(TARGET).await;
     let before = it.known().await;
     assert!(it.catalog.confirm_erasure(&it.erasure(SOURCE).await.unwrap()).await.unwrap());
-    assert!(
-        it.known().await.version > before.version,
-        "a copier of 0.1.3 could still name the source"
-    );
+    assert!(it.known().await.version > before.version, "a recovery could still name the source");
 }
 
 #[tokio::test]

@@ -32,8 +32,7 @@ pub struct SegmentLimits {
 }
 
 impl LogRetention {
-    /// Creates the policy of a log. With an archiver, the limits are stored in a field that earlier releases ignore,
-    /// because those would delete records without waiting for the archiver.
+    /// Creates the policy of a log. With an archiver, the limits are stored in the field `archived`.
     pub fn new(log: &str, Limits { age_ms, bytes, ignores_cursors, archiver }: Limits<'_>) -> Self {
         let log = log.to_owned();
         match archiver.map(str::to_owned) {
@@ -45,8 +44,7 @@ impl LogRetention {
         }
     }
 
-    /// Returns the limits. A policy with an archiver stores them in `archived`, which hides them from earlier releases
-    /// that would not wait for the archiver.
+    /// Returns the limits.
     pub fn limits(&self) -> Limits<'_> {
         match self.archived {
             Some(ArchivedRetention { ref archiver, age_ms, bytes, ignores_cursors }) => {
@@ -75,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_releases_see_no_limit_in_a_policy_that_waits_for_an_archiver() {
+    fn a_policy_that_waits_for_an_archiver_stores_its_limits_apart() {
         let limits =
             Limits { age_ms: Some(1), bytes: Some(2), ignores_cursors: true, archiver: Some("a") };
         let policy = LogRetention::new("log", limits);

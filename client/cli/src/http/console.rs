@@ -86,9 +86,6 @@ pub(super) enum Query {
     Consumers,
     Log,
     Records,
-    /// No page uses this query or the next one. They remain because earlier releases have served them.
-    Loads,
-    Logs,
 }
 
 /// Why a query has failed.
@@ -114,8 +111,6 @@ impl Query {
             "/consumers" => Some(Self::Consumers),
             "/log" => Some(Self::Log),
             "/records" => Some(Self::Records),
-            "/loads" => Some(Self::Loads),
-            "/logs" => Some(Self::Logs),
             _ => None,
         }
     }
@@ -152,8 +147,6 @@ impl Query {
             Self::Consumers => consumers::grouped(monitor, parameters).await,
             Self::Log => logs::log(client, monitor, parameters).await,
             Self::Records => logs::records(client, parameters).await,
-            Self::Loads => bookies::loads(client).await,
-            Self::Logs => logs::list(client, parameters).await,
         }
     }
 }
@@ -174,9 +167,9 @@ impl Parameters {
         Ok(Some(value))
     }
 
-    /// Returns the parameter `from`, or 0 if it is not a number, as earlier releases do.
-    fn from<T: FromStr + Default>(&self) -> T {
-        self.text("from").and_then(|number| number.parse().ok()).unwrap_or_default()
+    /// Returns the parameter `from`, which is 0 by default.
+    fn from<T: FromStr + Default>(&self) -> Result<T, QueryError> {
+        Ok(self.get("from", "a number")?.unwrap_or_default())
     }
 }
 

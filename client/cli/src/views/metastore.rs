@@ -33,13 +33,11 @@ struct MemberView {
     term: Option<u64>,
     log: Option<u64>,
     applied: Option<u64>,
-    /// Also null for members of earlier releases.
     certificate_ends_at_ms: Option<u64>,
-    /// Also null for releases before 0.1.3.
     version: Option<String>,
     /// Also null without a label.
     rack: Option<String>,
-    /// The size of the member's file system, and the free space on it. Also null for releases before 0.1.3.
+    /// The size of the member's file system, and the free space on it.
     capacity_bytes: Option<u64>,
     free_bytes: Option<u64>,
 }

@@ -90,7 +90,7 @@ impl LogMetadata {
             restoring: None,
             sealed: false,
             segments: vec![first],
-            // Only a seal needs the newer format, so earlier releases may modify the log until then.
+            // Only a seal needs the newer format.
             modifiable_from: UNSEALED_VERSION,
         }
     }

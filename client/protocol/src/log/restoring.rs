@@ -3,8 +3,7 @@
 //! The transaction that creates the log gives it a restore state, and *locks* it: only the restore may take it over. An operator's
 //! Ctrl-C lifts the lock alone. The next takeover then removes the restore state, and leaves a gap.
 //!
-//! An unfinished log is also [`restored`](LogMetadata::restored), which is all that releases up to 0.1.4 see. So their reads
-//! fail at its end too. They drop the restore state if they change the log, which the metastore allows only without the lock, even to an admin.
+//! An unfinished log is also [`restored`](LogMetadata::restored), so a read fails at its end.
 
 use super::{GAP, LedgerChange, LogMetadata, RestoreCause, Segment};
 use crate::{LedgerId, LedgerMetadata, LedgerState, VersionedLedger};

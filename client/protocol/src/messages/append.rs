@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{FragmentDescriptor, OpenSession, bad, u64_at};
+use super::{FragmentDescriptor, OpenSession, u64_at};
 use crate::{BookieId, EntryId, Fragment, LedgerIdentity, Refusal, Replication};
 
 /// The maximum number of concurrent add sessions per stream.
@@ -11,9 +11,6 @@ pub const SESSIONS_MAX: usize = 1 << 16;
 /// No session has this number. A refusal of it says that some new sessions wait for the metastore.
 pub const LOOKUP_NOTICE: u32 = u32::MAX;
 
-/// The first protocol version in which add streams have receipts, and entries in parts.
-pub const RECEIPTS_VERSION: u32 = 4;
-
 /// The length of an acknowledgement without its optional byte of flags.
 const ADDED_BYTES: usize = 20;
 const FLAG_FOLLOWED: u8 = 1;
@@ -21,18 +18,15 @@ const FLAG_FOLLOWED: u8 = 1;
 impl OpenSession {
     /// Returns the request of a session that adds entries in place of a ledger's writer.
     pub fn of_recovery(ledger: LedgerIdentity) -> Self {
-        let original_writer = ledger.creation.map(|_| ledger.creation_bytes());
+        let original_writer = Some(ledger.creation_bytes());
         Self { ledger: ledger.id.get(), original_writer, ..Self::default() }
     }
 
     /// Returns the ledger, or a refusal if the request is invalid.
     pub fn parse(&self) -> Result<LedgerIdentity, Refusal> {
-        // A writer's session names its `writer`, and a recovery's may name the `original_writer`. An absent id is
-        // passed on as empty bytes, so an id that is present must not be empty.
-        match self.writer.as_ref().or(self.original_writer.as_ref()) {
-            Some(writer) if writer.is_empty() => Err(bad("the writer id is not a UUID")),
-            writer => LedgerIdentity::parse(self.ledger, writer.map_or(&[], Vec::as_slice)),
-        }
+        // A writer's session names its `writer`, and a recovery's the `original_writer`.
+        let writer = self.writer.as_deref().or(self.original_writer.as_deref());
+        LedgerIdentity::parse(self.ledger, writer.unwrap_or_default())
     }
 }
 
@@ -93,7 +87,7 @@ impl Added {
     }
 
     /// Encodes the body with a flag that a tail is following the ledger on this bookie. The writer then sends
-    /// its last add confirmed sooner. Writers of earlier releases ignore the extra byte.
+    /// its last add confirmed sooner.
     pub fn encode_followed(&self) -> [u8; ADDED_BYTES + 1] {
         let mut body = [FLAG_FOLLOWED; ADDED_BYTES + 1];
         body[..ADDED_BYTES].copy_from_slice(&self.encode());

@@ -240,7 +240,7 @@ fn source(by: &str) -> Result<AddSource, String> {
     match by {
         "A" => Ok(of(1)),
         "B" => Ok(of(2)),
-        "recovery" => Ok(AddSource::Recovery),
+        "recovery" => Ok(AddSource::Replica { id: writer(1), fragment: Bytes::new() }),
         _ => Err(format!("'{by}' adds nothing here")),
     }
 }

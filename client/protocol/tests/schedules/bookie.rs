@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use inkfast_protocol::admission::{Admission, Applicant, Decision};
+use inkfast_protocol::admission::{Admission, Decision};
 use inkfast_protocol::gate::{AddSource, Gate, GateAction, Record, RequestId, Response, Stored};
 use inkfast_protocol::{Entry, EntryId, LedgerId, LedgerMetadata, Refusal, Run, WriterId};
 
@@ -61,11 +61,9 @@ impl Bookie {
 
     /// Decides about the session of a writer's add.
     pub(crate) fn admit(&mut self, ledger: LedgerId, resumes_at: EntryId) -> Decision {
-        let resumes_at = Some(resumes_at);
-        let applicant = Applicant { ledger, resumes_at, is_in_limbo: self.in_limbo };
-        let decision = self.admission.decide(applicant);
+        let decision = self.admission.decide(ledger);
         if decision == Decision::Accept {
-            self.resumes_at = self.resumes_at.max(resumes_at);
+            self.resumes_at = self.resumes_at.max(Some(resumes_at));
         }
         decision
     }
@@ -76,25 +74,24 @@ impl Bookie {
     }
 
     /// Adds an entry, or a run of which no entry is on disk.
-    pub(crate) fn add(&mut self, request: RequestId, by: Option<WriterId>, run: Run) -> Responses {
+    pub(crate) fn add(&mut self, request: RequestId, source: &AddSource, run: Run) -> Responses {
         let Some(capacity) = self.capacity.checked_sub(1) else {
             return vec![(request, Response::Refused(Refusal::ReadOnly("full".to_owned())))];
         };
         self.capacity = capacity;
-        let adder = match by {
-            Some(id) => AddSource::Writer { id, fragment: Bytes::new() },
-            None => AddSource::Recovery,
-        };
         let stored = match self.disk.entries.get(&run.first()) {
             None => Stored::Nothing,
             Some(stored) if stored.encoded() == run.bytes() => Stored::Same,
             Some(_) => Stored::Other,
         };
-        self.gate.on_add(request, &adder, run.into(), stored);
+        self.gate.on_add(request, source, run.into(), stored);
         let written = self.log.len();
         let responses = self.responses();
         let is_refused = self.log.len() == written;
-        assert!(by.is_none() || !self.has_reported_fence || is_refused, "a fence was forgotten");
+        assert!(
+            !source.is_writer() || !self.has_reported_fence || is_refused,
+            "a fence was forgotten"
+        );
         responses
     }
 
@@ -109,11 +106,12 @@ impl Bookie {
     }
 
     /// Stores re-replicated entries on disk.
-    pub(crate) fn copy(&mut self, entries: Vec<Entry>) -> Responses {
+    pub(crate) fn copy(&mut self, writer: WriterId, entries: Vec<Entry>) -> Responses {
+        let source = AddSource::Replica { id: writer, fragment: Bytes::new() };
         let mut responses = Vec::new();
         for entry in entries {
             self.capacity = self.capacity.saturating_add(1);
-            responses.append(&mut self.add(COPY, None, entry.into()));
+            responses.append(&mut self.add(COPY, &source, entry.into()));
         }
         while self.is_unsynced() {
             responses.append(&mut self.sync());
@@ -196,9 +194,7 @@ impl Bookie {
     }
 
     pub(crate) fn check(&self, ledger: LedgerId) {
-        let applicant = Applicant { ledger, resumes_at: Some(EntryId::FIRST), is_in_limbo: false };
-        let is_fenced =
-            self.gate.is_fenced() || self.admission.decide(applicant) != Decision::Accept;
+        let is_fenced = self.gate.is_fenced() || self.admission.decide(ledger) != Decision::Accept;
         assert!(!self.has_reported_fence || is_fenced, "a fence was forgotten");
     }
 

@@ -3,8 +3,9 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use inkfast_protocol::admission::Decision;
-use inkfast_protocol::gate::Response;
+use inkfast_protocol::gate::{AddSource, Response};
 use inkfast_protocol::recovery::{RecoveryAction, Round};
 use inkfast_protocol::writer::{CasOutcome, WriteError, WriterAction};
 use inkfast_protocol::{
@@ -142,8 +143,11 @@ impl World {
                     return self.send(at, vec![(number, reset)]);
                 }
                 match bookie.admit(entry.header().ledger, session.resumes_at) {
-                    Decision::Accept => bookie.add(number, Some(by), run.unwrap()),
-                    Decision::Refuse => vec![(number, Response::Refused(Refusal::Fenced))],
+                    Decision::Accept => bookie.add(
+                        number,
+                        &AddSource::Writer { id: by, fragment: Bytes::new() },
+                        run.unwrap(),
+                    ),
                     // The read takes too long for this session.
                     Decision::ReadState => {
                         let (process, metadata) = (bookie.process, self.metastore.metadata.clone());
@@ -152,9 +156,11 @@ impl World {
                     }
                 }
             }
-            MachineAction::Recovery(_, RecoveryAction::WriteBack { .. }) => {
-                bookie.add(number, None, run.unwrap())
-            }
+            MachineAction::Recovery(_, RecoveryAction::WriteBack { .. }) => bookie.add(
+                number,
+                &AddSource::Replica { id: by, fragment: Bytes::new() },
+                run.unwrap(),
+            ),
             MachineAction::ReportConfirmed(confirmed) => {
                 return bookie.report_confirmed(by, *confirmed);
             }

@@ -422,7 +422,7 @@ impl World {
         let copy = |entry| self.bookies.iter().find_map(|bookie| bookie.entry(entry)).cloned();
         let Some(entries) = due.map(copy).collect() else { return };
         let is_open = metadata.state == LedgerState::Open;
-        let responses = self.bookies[to].copy(entries);
+        let responses = self.bookies[to].copy(self.metastore.metadata.writer, entries);
         self.send(to, responses);
         self.bookies[to].leave_limbo(is_open);
     }
@@ -455,7 +455,7 @@ impl World {
                 entries.push(copy.clone());
             }
         }
-        let responses = self.bookies[to].copy(entries);
+        let responses = self.bookies[to].copy(self.metastore.metadata.writer, entries);
         self.send(to, responses);
         self.metastore.swap(at, place, bookie(to));
     }

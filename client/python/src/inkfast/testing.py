@@ -40,9 +40,6 @@ class Cluster:
         command = shutil.which(name) or shutil.which(name, path=sysconfig.get_path("scripts"))
         if command is None:
             raise FileNotFoundError(f"cannot find the command {name}; install inkfast[server], or set INKFAST_COMMAND")
-        usage = subprocess.run([command, "start", "cluster", "--help"], capture_output=True, timeout=_TIMEOUT).stdout
-        # The command of release 0.1.3 or earlier has no such option.
-        self._control = ["--controlled"] if b"--controlled" in usage else []
         self._lock = threading.Lock()
         self._output = b""
         # The commands without a response so far. A caller may have been interrupted.
@@ -51,7 +48,7 @@ class Cluster:
         directories: list[Path] = []
         with tempfile.TemporaryFile() as messages:
             self._process = subprocess.Popen(
-                [command, "start", "cluster", *self._control, "--bookies", str(count)],
+                [command, "start", "cluster", "--controlled", "--bookies", str(count)],
                 bufsize=0,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -61,7 +58,7 @@ class Cluster:
             _PROCESSES.add(self._process)
             self._stop = weakref.finalize(self, _stop, self._process, directories, os.getpid())
             try:
-                self.config = Path(self._ask("config") if self._control else self._read_printed_config())
+                self.config = Path(self._ask("config"))
                 directories.append(self.config.parent)
             except BaseException as error:
                 self.stop()
@@ -111,8 +108,6 @@ class Cluster:
 
     def _ask(self, command: str) -> str:
         assert self._process.stdin is not None
-        if not self._control:
-            raise RuntimeError("this inkfast command cannot control its bookies: upgrade it")
         with self._lock:
             try:
                 self._process.stdin.write(f"{command}\n".encode())
@@ -126,12 +121,6 @@ class Cluster:
         if status == "error":
             raise RuntimeError(text)
         return text
-
-    def _read_printed_config(self) -> str:
-        config, deadline = "", time.monotonic() + _TIMEOUT
-        while not (line := self._read_line(deadline)).startswith("ready "):
-            config = line.partition("export INKFAST_CONFIG=")[2] or config
-        return config
 
     def _read_line(self, deadline: float) -> str:
         assert self._process.stdout is not None

@@ -432,7 +432,7 @@ impl TailDriver {
     /// Passes metadata on to the reader's cache. Fails if the metadata is not older than the tail's, and belongs to
     /// another ledger with the same id.
     fn check_and_cache(&self, found: VersionedLedger) -> Result<VersionedLedger, Error> {
-        let is_other = Some(found.value.writer) != self.reader.identity().creation;
+        let is_other = found.value.writer != self.reader.identity().creation;
         if is_other && found.version >= self.version {
             return Err(Error::LedgerNotFound(self.ledger));
         }

@@ -457,12 +457,6 @@ impl LedgerWriter {
         });
     }
 
-    /// The former name of [`closed`](Self::closed).
-    #[deprecated = "use `closed`"]
-    pub async fn failed(&self) -> Error {
-        self.closed().await
-    }
-
     /// Waits until all entries that were appended before the call are confirmed, and closes the ledger. Returns its last
     /// entry, or `None` if it is empty.
     ///

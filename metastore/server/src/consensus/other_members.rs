@@ -58,14 +58,13 @@ struct OtherMember {
     /// Whether it has answered the last request.
     answers: bool,
     space: FreeSpace,
-    has_invalid_certificate: Option<bool>,
+    has_invalid_certificate: bool,
 }
 
 /// What may keep a member from leading well.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fitness {
-    /// A member of an earlier release does not report this.
-    pub(super) has_invalid_certificate: Option<bool>,
+    pub(super) has_invalid_certificate: bool,
     /// A higher level means less free space.
     pub(super) space: SpaceLevel,
 }
@@ -328,7 +327,7 @@ impl OtherMembers {
         address.clone_into(&mut other.address);
         other.limit = limit;
         other.space = report.space();
-        other.has_invalid_certificate = report.has_invalid_certificate;
+        other.has_invalid_certificate = report.has_invalid_certificate();
         other.answers = true;
         // With the new measurement, the latest `REQUESTS` remain. `round_trip()` returns the fastest of them.
         other.round_trips.truncate(REQUESTS - 1);

@@ -79,7 +79,7 @@ impl Slowdown {
         self.needed.lock().remove(&member);
     }
 
-    /// Adopts the slowdown of the leader. Leaders of earlier releases send 0.
+    /// Adopts the slowdown of the leader.
     pub(super) fn follow(&self, slowdown: u32) {
         self.needed.lock().clear();
         self.set(slowdown.clamp(1, SLOWDOWN_MAX));
@@ -103,7 +103,7 @@ fn second_highest(mut values: [u32; RESPONSES]) -> u32 {
     values[RESPONSES - 2]
 }
 
-/// Sends heartbeats at the normal interval while the clock is slow: followers of earlier releases expect them, and
+/// Sends heartbeats at the normal interval while the clock is slow: they tell the followers of the slowdown, and
 /// their responses show when the overload is over. A member never has more than one to respond to.
 pub(super) async fn keep_heartbeats(raft: Raft, clock: Clock, timing: Timing) {
     loop {

@@ -41,7 +41,7 @@ impl Consensus {
             }
 
             let (space, _free_bytes) = self.0.store.space().level();
-            let own = Fitness { has_invalid_certificate: Some(has_invalid_certificate), space };
+            let own = Fitness { has_invalid_certificate, space };
             let Some(successor) = self.successor(own, failed_successor) else { continue };
             let cause = if has_invalid_certificate {
                 "certificate not valid"
@@ -90,11 +90,10 @@ fn choose_successor(
     assert!(responding.len() <= voter_count, "only voters can succeed a leader");
     let mut fitter = Vec::new();
     for (id, other) in responding {
-        let is_fitter = if own.has_invalid_certificate == Some(true) {
-            // A member that does not report its certificate may have the same one.
-            other.has_invalid_certificate == Some(false)
+        let is_fitter = if own.has_invalid_certificate {
+            !other.has_invalid_certificate
         } else {
-            other.space < own.space && other.has_invalid_certificate != Some(true)
+            other.space < own.space && !other.has_invalid_certificate
         };
         if is_fitter {
             // The voter with the most room comes first, unless the last transfer to it has failed.
@@ -114,12 +113,10 @@ mod tests {
 
     use super::*;
 
-    const FIT: Fitness =
-        Fitness { has_invalid_certificate: Some(false), space: SpaceLevel::Plenty };
+    const FIT: Fitness = Fitness { has_invalid_certificate: false, space: SpaceLevel::Plenty };
     const LOW: Fitness = Fitness { space: SpaceLevel::Low, ..FIT };
     const FULL: Fitness = Fitness { space: SpaceLevel::Full, ..FIT };
-    const INVALID: Fitness = Fitness { has_invalid_certificate: Some(true), ..FIT };
-    const EARLIER_RELEASE: Fitness = Fitness { has_invalid_certificate: None, ..FIT };
+    const INVALID: Fitness = Fitness { has_invalid_certificate: true, ..FIT };
 
     /// Returns the index of the successor among `others`, in a cluster of three voters.
     fn successor(own: Fitness, others: &[Fitness], failed: Option<u128>) -> Option<u128> {
@@ -137,8 +134,6 @@ mod tests {
             (INVALID, &[FULL, LOW], Some(1)),
             (INVALID, &[INVALID, FIT], None),
             (INVALID, &[FIT], None),
-            (INVALID, &[EARLIER_RELEASE, FIT], None),
-            (FULL, &[EARLIER_RELEASE, LOW], Some(0)),
         ] {
             assert_eq!(successor(own, others, None), expected, "{own:?} beside {others:?}");
         }

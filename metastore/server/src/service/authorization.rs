@@ -63,7 +63,6 @@ enum Judgement {
 enum Read {
     Found(Option<KeyValue>),
     Refused(String),
-    Deferred(String),
 }
 
 impl Caller {
@@ -211,7 +210,6 @@ impl MetastoreService {
         let read = self.store.read(move |rows| read_key(rows, guard, &name, &key));
         match read.await? {
             Read::Refused(why) => Err(caller.refuse(&why)),
-            Read::Deferred(why) => Err(Error::unavailable(why)),
             Read::Found(entry) => Ok(Answer::Value(entry)),
         }
     }
@@ -364,10 +362,6 @@ fn read_key(
         && let Verdict::Refused(why) = guard.judge_read(caller, entry, get_key)?
     {
         return Ok(Read::Refused(why));
-    }
-    // The guard may make even an allowed read wait, also that of an admin.
-    if let Some(why) = guard.defer_read(caller, entry, get_key)? {
-        return Ok(Read::Deferred(why));
     }
     Ok(Read::Found(stored))
 }

@@ -19,8 +19,7 @@ pub(crate) const NEW_LOG: &str = "log.redb.new";
 /// A state that is being created.
 pub(crate) const NEW_STATE: &str = "state.redb.new";
 
-/// The file that the first release locks, and not the directory. Both are locked, so that no release
-/// opens a directory that another one has open.
+/// On a network file system, the lock of a directory holds only on this machine, so this file is locked too.
 const LOCK: &str = "metastore.lock";
 
 /// Opens and locks a directory, and creates it if it is missing. Fails if another process has locked
@@ -51,7 +50,7 @@ fn open_if(
         _ => failed(path)(error),
     };
 
-    // Opening locks the directory itself. The lock file is needed too, because the first release locks only that.
+    // Opening locks the directory itself.
     let disk = disks.open(path).map_err(lock_error)?;
     // `check` comes first, because the advice to use an empty directory is wrong where a member is expected.
     check(&*disk)?;

@@ -226,7 +226,6 @@ fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<()
             }
             LogChange::Diverged => update_identity(&mut meta, |identity| {
                 identity.is_diverged = true;
-                // Earlier releases know only this flag.
                 identity.is_rolled_back = true;
             })?,
         }

@@ -285,13 +285,15 @@ async fn unreachable_advertised_address_is_refused() {
         let refused = MetastoreServer::start(config).await.err().unwrap().to_string();
         assert!(refused.contains(listen) && refused.contains("--advertise"), "{refused}");
     }
+    let advertising = |address: &str| Config {
+        listen: "0.0.0.0:0".into(),
+        advertise: Some(address.into()),
+        ..node.config()
+    };
+    let refused = MetastoreServer::start(advertising("0.0.0.0:7000")).await.err().unwrap();
+    assert!(refused.to_string().contains("--advertise"), "{refused}");
     assert!(!node.dir().exists(), "no directory was created");
-    // Releases up to 0.1.7 have accepted the wildcard.
-    for advertise in ["0.0.0.0:7000", "127.0.0.1:7000"] {
-        let advertise = Some(advertise.into());
-        let config = Config { listen: "0.0.0.0:0".into(), advertise, ..node.config() };
-        MetastoreServer::start(config).await.unwrap().stop().await;
-    }
+    MetastoreServer::start(advertising("127.0.0.1:7000")).await.unwrap().stop().await;
 }
 
 #[tokio::test]

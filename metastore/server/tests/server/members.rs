@@ -43,19 +43,6 @@ async fn cluster_of_three_conforms() {
     stop_all(servers).await;
 }
 
-/// The founder has no `join`, like a lone member, which gets loopback in place of a wildcard.
-#[tokio::test]
-async fn founder_with_other_members_refuses_to_advertise_a_wildcard() {
-    let (nodes, servers) = start_three().await;
-    // As after a crash, only the log of this copy has the other members.
-    let crashed = nodes[0].copied(&servers[0]);
-    stop_all(servers).await;
-    let advertise = Some("0.0.0.0:7000".into());
-    let config = Config { listen: "0.0.0.0:0".into(), advertise, ..crashed.config() };
-    let refused = MetastoreServer::start(config).await.err().unwrap().to_string();
-    assert!(refused.contains("--advertise"), "{refused}");
-}
-
 /// Neither `join` nor the announcement of a new address brings it back.
 #[tokio::test]
 async fn removed_member_does_not_join_again() {

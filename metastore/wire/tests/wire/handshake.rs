@@ -39,21 +39,6 @@ async fn both_sides_know_each_other_by_name() {
 }
 
 #[tokio::test]
-async fn older_clients_are_served_in_their_version_and_older_servers_are_not_used() {
-    let certs = Certs::new("main");
-    let (server, address) = start(&certs).await;
-    for version in [1, 2] {
-        let client = certs.client();
-        client.limit_version(version);
-        let connection = remote(&client, &address).connection().await.unwrap();
-        assert_eq!(connection.peer().version, version);
-    }
-    server.limit_version(2);
-    let refused = remote(&certs.client(), &address).connection().await.err().unwrap();
-    assert!(refused.to_string().contains("upgrade the older one"), "{refused}");
-}
-
-#[tokio::test]
 async fn server_connects_to_another_server() {
     let certs = Certs::new("main");
     let roles = &[Role::Metastore];
@@ -220,8 +205,8 @@ async fn invalid_hello_is_rejected_with_a_reason() {
     let certs = Certs::new("main");
     let (_server, address) = start(&certs).await;
     for (hello, text) in [
-        (Hello { version_min: 5, version_max: 9, ..Hello::good() }, "no common protocol version"),
-        (Hello { version_min: 0, version_max: 0, ..Hello::good() }, "no common protocol version"),
+        (Hello { version_min: 5, version_max: 9, ..Hello::good() }, "upgrade the server"),
+        (Hello { version_min: 1, version_max: 3, ..Hello::good() }, "programs to 0.1.8"),
         (Hello { version_min: 9, version_max: 1, ..Hello::good() }, "no common protocol version"),
         (Hello { instance: vec![1; 15], ..Hello::good() }, "id of 15 bytes"),
         (Hello { cluster: Some(vec![]), ..Hello::good() }, "id of 0 bytes"),
@@ -285,9 +270,14 @@ async fn client_checks_the_welcome() {
     };
     for (welcome, text) in [
         (welcome(5, CLUSTER, SERVER), "version 5"),
-        (welcome(1, STRANGER, SERVER), "the server belongs to cluster"),
-        (welcome(1, CLUSTER, STRANGER), "the server has the instance id"),
-        (Welcome { instance: vec![], ..welcome(1, CLUSTER, SERVER) }, "id of 0 bytes"),
+        (welcome(3, CLUSTER, SERVER), "version 3"),
+        (
+            Welcome { release: Some("0.1.7".into()), ..welcome(4, CLUSTER, SERVER) },
+            "programs to 0.1.8",
+        ),
+        (welcome(4, STRANGER, SERVER), "the server belongs to cluster"),
+        (welcome(4, CLUSTER, STRANGER), "the server has the instance id"),
+        (Welcome { instance: vec![], ..welcome(4, CLUSTER, SERVER) }, "id of 0 bytes"),
     ] {
         let target = Target { instance: Some(SERVER), ..target(&address) };
         let remote = Remote::new(&client, target);

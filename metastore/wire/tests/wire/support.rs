@@ -237,8 +237,8 @@ impl Hello {
     /// Returns a message that the server accepts.
     pub(crate) fn good() -> Self {
         Self {
-            version_min: 1,
-            version_max: 1,
+            version_min: 3,
+            version_max: 4,
             cluster: Some(CLUSTER.into_bytes().to_vec()),
             instance: CLIENT.into_bytes().to_vec(),
             expected_instance: None,

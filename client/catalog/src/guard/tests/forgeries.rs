@@ -99,7 +99,6 @@ async fn a_seal_needs_a_certain_end_and_is_permanent() {
     seal.clone().with_stored_ledger(3, |it| it.state = LedgerState::Open).assert_forged();
     seal.clone().with_log(|log| log.segments = log.segments.split_off(1)).assert_forged();
 
-    // Release 0.1.1 drops the seal when it changes a log.
     let trim = Step::Trim.last_after(&[Step::Close(3), Step::Seal]).await;
     trim.clone().with_log(|log| log.sealed = false).assert_forged();
     let takeover = Step::TakeOver.last_after(&[Step::Close(3)]).await;

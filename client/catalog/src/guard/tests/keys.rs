@@ -178,8 +178,8 @@ async fn a_bookie_writes_no_key_of_another() {
         Registration { certificate: Some("other".into()), ..Registration::default() };
     for write in [
         put(Key::Cookie(BOOKIE), &cookie("other"), None),
-        put(Key::Registration(BOOKIE), &registration.to_stored(), None),
-        put(Key::LastRegistration(BOOKIE), &registration.to_stored(), None),
+        put(Key::Registration(BOOKIE), &registration.encode_to_vec(), None),
+        put(Key::LastRegistration(BOOKIE), &registration.encode_to_vec(), None),
     ] {
         request(&keys, "app", write).assert_refused(Role::Bookie, "only the role admin");
     }

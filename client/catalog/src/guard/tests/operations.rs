@@ -239,7 +239,7 @@ async fn a_ledger_without_a_log_needs_the_permission_for_its_namespace() {
     }
 }
 
-/// Earlier releases delete cursors and policies without conditions, which name no log.
+/// A transaction without conditions names no log.
 #[tokio::test]
 async fn unconditional_deletions_need_the_same_permissions() {
     for target in NAMES.map(Target::log) {

@@ -1,10 +1,9 @@
-//! What clients of earlier releases may do to a log that is being restored. They do not know its mark.
+//! What a transaction that ignores the mark may do to a log that is being restored.
 
 use inkfast_protocol::log::{LogMetadata, Restoring};
 
 use super::operations::Step;
 use super::*;
-use crate::proto::StoredOptions;
 use crate::value::Value;
 
 impl Request {
@@ -31,21 +30,5 @@ async fn only_a_deletion_changes_a_locked_log() {
         }
         let verdict = request.with_mark(false).judge(Role::Client);
         assert!(!matches!(verdict, Verdict::Refused(_)), "{step:?}: {verdict:?}");
-    }
-}
-
-#[tokio::test]
-async fn a_takeover_of_a_locked_log_stops_at_its_options() {
-    for is_locked in [false, true] {
-        let mut keys = Step::TakeOver.last_after(&[Step::Restore]).await.with_mark(is_locked).keys;
-        let (key, options) = (
-            Key::Options(fixture::id(1)),
-            StoredOptions { log: "app".into(), ..Default::default() },
-        );
-        keys.set(key.clone(), options.encode_to_vec());
-        let read = |key: &str| Ok(keys.0.get(key).cloned());
-        let why =
-            CatalogGuard.defer_read(&peer(Role::Admin), keys.get(&key).unwrap(), &read).unwrap();
-        assert_eq!(why.is_some_and(|why| why.contains("being restored")), is_locked);
     }
 }

@@ -93,10 +93,6 @@ impl RebalanceArgs {
                 bookie.name()
             ));
         }
-        // Only bookies of an earlier release omit `room_bytes`, and they do not carry out intents.
-        if bookies.iter().filter_map(|it| it.registration()).any(|it| it.room_bytes.is_none()) {
-            note("warning: bookies of an earlier release receive no ledgers: upgrade them first");
-        }
         let rebalances = for_advice(client.catalog().rebalances()).await;
         if rebalances.is_some_and(|rebalances| !rebalances.is_empty()) {
             note(
@@ -232,7 +228,7 @@ impl RebalanceArgs {
             if moved.is_ok() {
                 finished_bytes.fetch_add(planned.bytes, Relaxed);
             }
-            // The move was cancelled, so no other may take its permits. A `--cancel` of 0.1.5 leaves no other sign.
+            // The move was cancelled, so no other may take its permits.
             if matches!(moved, Err(Error::Invalid(_))) {
                 for semaphore in permits.values() {
                     semaphore.close();

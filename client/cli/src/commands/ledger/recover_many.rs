@@ -100,12 +100,7 @@ impl RecoverMany {
             .map(|metadata| self.recover(client, metadata))
             .buffer_unordered(RECOVERIES_MAX);
         while let Some((result, line)) = recoveries.next().await {
-            // Scripts of earlier releases expect `--all` to print a line only for a failure.
-            let is_quiet =
-                self.selection == Selection::InRecovery && result.result == Outcome::Closed;
-            if !is_quiet {
-                self.print_text(line)?;
-            }
+            self.print_text(line)?;
             ledgers.push(result);
             progress.set(ledgers.len(), selected.len());
         }

@@ -24,17 +24,9 @@ pub(super) async fn position_at(
 ) -> Result<u64, CommandError> {
     let position = log.position_at(time).await?;
     let Some(origin) = copied_from(client, log, position).await? else { return Ok(position) };
-    let archive = match archive.open_without_patience() {
-        Ok(Some(archive)) => archive,
-        Ok(None) => {
-            warn(log, &origin, "to use their original times, repeat the command with --archive");
-            return Ok(position);
-        }
-        // Up to 0.1.5 the command ignored INKFAST_ARCHIVE, so an invalid URL must not fail it.
-        Err(error) => {
-            warn(log, &origin, &format!("their original times are unknown: {error}"));
-            return Ok(position);
-        }
+    let Some(archive) = archive.open_without_patience()? else {
+        warn(log, &origin, "to use their original times, repeat the command with --archive");
+        return Ok(position);
     };
 
     match search(&archive, &origin, position, time).await {

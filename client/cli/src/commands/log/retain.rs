@@ -312,12 +312,6 @@ async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> R
              until {archiver} runs `inkfast archive copy`"
         ));
     }
-
-    if catalog.registrations().await?.iter().any(|(_, bookie)| !bookie.knows_archivers) {
-        note(
-            "warning: a bookie of an earlier release is running, so this policy may delete nothing: upgrade it",
-        );
-    }
     Ok(())
 }
 

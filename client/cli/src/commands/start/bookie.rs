@@ -271,9 +271,7 @@ impl BookieSettings {
             check_dir(dir)?;
         }
 
-        // If no address is usable, `addresses` gets all of them, and reports the first.
-        let usable = crate::config::skip_invalid(&self.metastore);
-        let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
+        let metastore = addresses("--metastore", self.metastore)?;
 
         // An empty list becomes `None`, so that `required` reports the setting as missing.
         let metastore = if metastore.is_empty() { None } else { Some(metastore) };

@@ -1,16 +1,13 @@
-//! The details of a bookie, and the counters of all.
+//! The details of a bookie.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
-use inkfast::Client;
 use inkfast::ledger::{BookieId, LedgerId};
 use serde::Serialize;
 
 use super::{Json, PAGE, Parameters, QueryError, json, scan};
 use crate::monitor::Monitor;
-use crate::monitor::loads::{self, BookieLoad, Sample};
+use crate::monitor::loads::BookieLoad;
 
 #[derive(Serialize)]
 struct BookieDetails<'a> {
@@ -35,17 +32,6 @@ struct ReplicaView<'a> {
     missing: bool,
     under_replicated: bool,
     misplaced: bool,
-}
-
-/// The response time of a bookie, and its counters since its start.
-#[derive(Serialize)]
-struct LoadView {
-    answer_ms: f64,
-    added_entries: u64,
-    added_bytes: u64,
-    adds: u64,
-    add_micros: u64,
-    read_bytes: u64,
 }
 
 /// Describes the bookie in the parameter `id`, with a page of its ledgers. The page skips the newest `from` ledgers.
@@ -76,7 +62,7 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
         })
     };
 
-    let page = bookie.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
+    let page = bookie.ledgers.iter().rev().skip(parameters.from()?).take(PAGE);
     let load = monitor.state().loads.bookies.get(&id).cloned();
     json(&BookieDetails {
         certificate: bookie.entry.registration.certificate.as_deref(),
@@ -85,24 +71,4 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
         ledger_count: bookie.ledgers.len(),
         ledgers: page.filter_map(replica_view).collect(),
     })
-}
-
-/// Returns the counters of all running bookies by their ids, with null for a bookie that does not respond.
-pub(super) async fn loads(client: &Client) -> Json {
-    let bookies = client.catalog().registrations().await?;
-    let requests = bookies.iter().map(async |(bookie, _)| {
-        let sample = loads::sample(client, *bookie).await;
-        let view = sample.map(|Sample { load, response_time, .. }| LoadView {
-            answer_ms: response_time.as_secs_f64() * 1000.0,
-            added_entries: load.added_entries,
-            added_bytes: load.added_bytes,
-            adds: load.adds,
-            add_micros: load.add_micros,
-            read_bytes: load.read_bytes,
-        });
-        (bookie.to_string(), view)
-    });
-
-    let loads_by_bookie: BTreeMap<_, _> = join_all(requests).await.into_iter().collect();
-    json(&loads_by_bookie)
 }

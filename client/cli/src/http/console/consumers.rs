@@ -42,7 +42,7 @@ struct Consumer<'a> {
 /// parameter `cursor` selects one name. The scan has already sorted them, with the largest lag first.
 pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json {
     let name = parameters.text("cursor").map(str::to_owned);
-    let offset = parameters.from();
+    let offset = parameters.from()?;
     search(monitor, parameters, move |mut cursors| {
         if let Some(name) = name {
             cursors.retain(|stats| stats.cursor == name);
@@ -54,7 +54,7 @@ pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json 
 
 /// Groups the cursors that match the parameter `find`, and returns a page of the groups, after skipping `from` of them.
 pub(super) async fn grouped(monitor: &Monitor, parameters: &Parameters) -> Json {
-    let offset = parameters.from();
+    let offset = parameters.from()?;
     search(monitor, parameters, move |cursors| {
         let (archivers, consumers): (Vec<_>, Vec<_>) =
             group(&cursors).into_iter().partition(|consumer| is_archive_cursor(consumer.cursor));

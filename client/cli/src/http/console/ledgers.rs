@@ -70,7 +70,7 @@ pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
         }
     };
     let name_part = parameters.text("find").unwrap_or_default().to_owned();
-    let offset = parameters.from();
+    let offset = parameters.from()?;
     let scan = scan(monitor)?;
     let health = monitor.state().health().cloned().unwrap_or_else(|| scan.health.clone());
 

@@ -15,7 +15,7 @@ use crate::monitor::Monitor;
 use crate::output::to_unix_ms;
 use crate::views::cursors::CursorsView;
 use crate::views::ledger::LedgerView;
-use crate::views::log::{END_TIMEOUT, LogView, read_logs};
+use crate::views::log::{END_TIMEOUT, LogView};
 use crate::views::log_options::OptionsView;
 use crate::views::record::RecordView;
 use crate::views::stats_order::StatsOrder;
@@ -85,7 +85,7 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
         other => return Err(invalid("only", other, "under-replicated or misplaced")),
     };
     let name_part = parameters.text("find").unwrap_or_default().to_owned();
-    let offset = parameters.from();
+    let offset = parameters.from()?;
     let scan = scan(monitor)?;
 
     // Filtering and sorting 100,000 logs takes too long for the daemon's async worker threads.
@@ -99,16 +99,6 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     })
     .await
     .map_err(|error| QueryError::Unavailable(error.to_string()))?
-}
-
-/// Reads the logs whose names contain `find`, from number `from` on.
-pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
-    let find = parameters.text("find").unwrap_or_default();
-    let mut names = client.list_logs().await?;
-    names.retain(|name| name.contains(find));
-    let count = names.len();
-    let page = names.into_iter().skip(parameters.from()).take(PAGE);
-    json(&LogsView { count, logs: read_logs(client, page.collect()).await })
 }
 
 /// Describes the log in the parameter `name`. Its rates and the health of its replicas come from the monitor's last
@@ -146,7 +136,7 @@ pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
     let first_position =
         match time_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
             Some(time) => log.position_at(time).await?,
-            None => parameters.from(),
+            None => parameters.from()?,
         };
 
     let mut records = log.read(first_position..first_position.saturating_add(limit as u64));

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::{Payloads, Run, RunPart};
-use crate::{ENTRY_HEADER_BYTES, Entry, EntryId, Stripes};
+use crate::{ENTRY_HEADER_BYTES, Entry, EntryId};
 
 /// One or more consecutive entries of a [`Run`]. It shares the memory of that run.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -53,17 +53,6 @@ impl RunSlice {
         let rest = self.run.slice(id..self.ids.end);
         self.ids.end = self.ids.end.min(id);
         (self, rest)
-    }
-
-    /// Adds the entries that are in some stripes to a list.
-    pub fn select(self, stripes: Stripes, selected: &mut Vec<Self>) {
-        let Range { start, end } = self.ids();
-        let is_selected = |entry: &EntryId| stripes.contains(entry.get());
-        if stripes == Stripes::ALL || EntryId::each(start..end).all(|entry| is_selected(&entry)) {
-            return selected.push(self);
-        }
-        let entries = EntryId::each(start..end).filter(is_selected);
-        selected.extend(entries.filter_map(|entry| self.run.slice(entry..entry.next())));
     }
 
     /// Returns the entries in ascending order, without unpacking them.

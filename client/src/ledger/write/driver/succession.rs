@@ -205,7 +205,7 @@ impl WriterDriver {
     }
 
     /// Requests a successor if a writable bookie refuses this ledger permanently, and no other one has taken its place.
-    /// A bookie does that if its journal is corrupt, or if it is of an earlier release and has lost its disk.
+    /// A bookie does that if its journal is corrupt.
     pub(super) fn request_successor_if_refused(&mut self) {
         let Some(succession) = &mut self.succession else { return };
         let refusing_bookies = self.writer.excluded_bookies();

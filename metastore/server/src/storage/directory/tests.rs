@@ -24,7 +24,7 @@ fn directory_is_locked_while_it_is_open() {
 #[test]
 fn directory_that_the_first_release_has_open_is_refused_and_the_other_way_round() {
     let dir = TempDir::new().unwrap();
-    // The first release locks this file, and nothing else.
+    // On a network file system, only the lock of this file reaches another machine.
     let lock = fs::File::create(dir.path().join("metastore.lock")).unwrap();
     lock.try_lock().unwrap();
     assert!(matches!(open(dir.path()), Err(Error::InUse { .. })));

@@ -10,10 +10,8 @@ import java.io.Writer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
-import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
-import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -38,11 +36,7 @@ public final class TestCluster implements AutoCloseable {
     /** Null until the cluster is ready. */
     private volatile Path configFile;
 
-    /** False for the command of release 0.1.3 or earlier, which reads no commands. */
-    private final boolean isControlled;
-
-    private TestCluster(Process process, boolean isControlled) {
-        this.isControlled = isControlled;
+    private TestCluster(Process process) {
         this.process = process;
         commands = process.outputWriter(UTF_8);
         responses = process.inputReader(UTF_8);
@@ -95,18 +89,8 @@ public final class TestCluster implements AutoCloseable {
 
     private static TestCluster spawn(String command, Path log, int bookies) throws IOException {
         try {
-            var arguments = new ArrayList<>(List.of(command, "start", "cluster", "--bookies", String.valueOf(bookies)));
-            Process help = new ProcessBuilder(command, "start", "cluster", "--help").redirectErrorStream(true).start();
-            help.onExit().orTimeout(TIMEOUT_NANOS, TimeUnit.NANOSECONDS).exceptionally(late -> help.destroyForcibly());
-            boolean isControlled = new String(help.getInputStream().readAllBytes(), UTF_8).contains("--controlled");
-            if (isControlled) {
-                arguments.add("--controlled");
-            }
-            Process process = new ProcessBuilder(arguments).redirectError(log.toFile()).start();
-            if (!isControlled) {
-                Runtime.getRuntime().addShutdownHook(new Thread(process::destroy));
-            }
-            return new TestCluster(process, isControlled);
+            var arguments = List.of(command, "start", "cluster", "--controlled", "--bookies", String.valueOf(bookies));
+            return new TestCluster(new ProcessBuilder(arguments).redirectError(log.toFile()).start());
         } catch (IOException error) {
             throw new IOException("cannot run " + command + ": depend on the classifier `server` of this artifact, "
                     + "add inkfast to the PATH, or set INKFAST_COMMAND", error);
@@ -188,22 +172,11 @@ public final class TestCluster implements AutoCloseable {
     private String exchange(String command) {
         String stopped = "error the test cluster has stopped";
         try {
-            if (!isControlled) {
-                return command.equals("config")
-                        ? readPrintedConfig().orElse(stopped)
-                        : "error this inkfast command cannot control its bookies: upgrade it";
-            }
             commands.append(command).append('\n').flush();
             return responses.lines().filter(line -> line.matches("(ok|error)( .*)?")).findFirst().orElse(stopped);
         } catch (IOException | UncheckedIOException closed) {
             return stopped;
         }
-    }
-
-    private Optional<String> readPrintedConfig() {
-        String prefix = "export INKFAST_CONFIG=";
-        return responses.lines().map(String::strip).filter(line -> line.startsWith(prefix)).findFirst()
-                .map(line -> "ok " + line.substring(prefix.length()));
     }
 
     /** Kills the cluster and deletes its data. */
