@@ -24,17 +24,15 @@ use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::leases::LeasePool;
 use crate::ledger::recover;
 use crate::ledger::recover::forced_end;
-use crate::ledger::{LedgerReader, LedgerWriter};
+use crate::ledger::{CreateOptions, LedgerReader, LedgerWriter};
 use crate::placement::Rule;
 use crate::runtime::ClientRuntime;
 use crate::turn::TAKEOVERS_MAX;
 use crate::{ArchiveSource, Budgets, Config, Deadlines, Error, Log};
 
-pub use create_options::CreateOptions;
 pub(crate) use ensembles::PreparedLedger;
 pub use lists::BookieInfo;
 
-mod create_options;
 mod ensembles;
 mod lists;
 mod revocation;

@@ -10,10 +10,11 @@ pub use inkfast_protocol::{
 };
 pub use uuid::Uuid;
 
-pub use crate::client::CreateOptions;
+pub use create_options::CreateOptions;
 pub use read::LedgerReader;
 pub use write::{EntryAppend, LedgerWriter};
 
+mod create_options;
 pub(crate) mod read;
 pub(crate) mod recover;
 pub(crate) mod write;

@@ -66,7 +66,7 @@ fn a_metastore_member_may_read_from_a_bookie_but_not_add_or_fence() {
     let cluster = Cluster::start(3);
     let ledger = cluster.cli.write(&["--leave-open", "--ack-quorum", "3"], lines(0..10));
     let id: inkfast::ledger::LedgerId = ledger.parse().unwrap();
-    let library = cluster.library();
+    let library = Library::new(cluster.home().join("certs"), vec![cluster.metastore.address]);
     let writer = library.run(library.client().ledger_metadata(id)).unwrap().writer;
     let (ledger, creation) = (id.get(), || writer.0.as_bytes().to_vec());
     let certs = cluster.home().join("certs");

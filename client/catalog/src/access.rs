@@ -379,7 +379,7 @@ mod tests {
         let rules = AccessRules { clients: [("shop".into(), shop), ("*".into(), all)].into() };
         for (log, arguments) in [
             ("orders", "shop 'orders' --write --delete"),
-            ("it's", r"shop 'it'\''s' --delete"),
+            ("it's", r#"shop "it's" --delete"#),
             ("-x", "--delete -- shop '-x'"),
         ] {
             let why = rules.check("shop", Right::Delete, &Subject::Log(log.into())).unwrap_err();

@@ -53,7 +53,8 @@ pub struct RepairSettings {
     #[prost(uint64, optional, tag = "2")]
     pub bytes_per_second: ::core::option::Option<u64>,
 }
-/// Announces a running bookie. Its key expires with the bookie's lease.
+/// Announces a running bookie. Its key expires with the bookie's lease. The catalog also keeps each bookie's last
+/// registration, which may have been stored without the later fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registration {
     /// Addresses as host:port, to be tried in this order.
@@ -68,29 +69,28 @@ pub struct Registration {
     /// The free space on it.
     #[prost(uint64, tag = "4")]
     pub free_bytes: u64,
-    /// Whether the bookie accepts no new entries. The first release has only this field.
+    /// Whether the bookie accepts no new entries. Only 0.1.0 has stored this field without `read_only`. It is not written.
     #[prost(bool, tag = "5")]
     pub is_read_only: bool,
     /// Why the bookie accepts no new entries. Absent if it accepts them.
     #[prost(string, optional, tag = "6")]
     pub read_only: ::core::option::Option<::prost::alloc::string::String>,
-    /// The id of the bookie's process, new at each start. Bookies of earlier releases have none.
+    /// The id of the bookie's process, new at each start.
     #[prost(string, tag = "7")]
     pub process: ::prost::alloc::string::String,
-    /// When the bookie's certificate expires, as Unix time in milliseconds. Bookies of earlier releases omit it.
+    /// When the bookie's certificate expires, as Unix time in milliseconds.
     #[prost(uint64, optional, tag = "8")]
     pub certificate_ends_at_ms: ::core::option::Option<u64>,
     /// What the operator should fix, in sentences: disks that are full, corrupt or missing.
     #[prost(string, repeated, tag = "9")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The name in the bookie's certificate. Others refuse a process with another one. Bookies of earlier releases
-    /// do not say it.
+    /// The name in the bookie's certificate. Others refuse a process with another one.
     #[prost(string, optional, tag = "10")]
     pub certificate: ::core::option::Option<::prost::alloc::string::String>,
-    /// The bookie's release, such as 0.1.3. Releases before that one omit it.
+    /// The bookie's release, such as 0.2.0.
     #[prost(string, optional, tag = "11")]
     pub release: ::core::option::Option<::prost::alloc::string::String>,
-    /// When the certificate is due for renewal, as Unix time in milliseconds. Bookies of earlier releases omit it.
+    /// When the certificate is due for renewal, as Unix time in milliseconds.
     #[prost(uint64, optional, tag = "12")]
     pub certificate_renew_at_ms: ::core::option::Option<u64>,
     /// Why the bookie has rejected the certificate files on its disk, and keeps an earlier certificate.
@@ -99,17 +99,17 @@ pub struct Registration {
     /// The bookie's group. It stores only the ledgers of that group.
     #[prost(string, optional, tag = "14")]
     pub group: ::core::option::Option<::prost::alloc::string::String>,
-    /// How many bytes the bookie can store before it comes near its minimum of free space. Bookies that omit it are of
-    /// an earlier release, and carry out no intents.
+    /// How many bytes the bookie can store before it comes near its minimum of free space.
     #[prost(uint64, optional, tag = "15")]
     pub room_bytes: ::core::option::Option<u64>,
-    /// Whether the bookie enforces the policies that wait for an archiver. Earlier releases delete nothing by these.
+    /// This flag and the next two are always true, and are not read. Release 0.1.8 takes a bookie without them for an
+    /// older one.
     #[prost(bool, tag = "16")]
     pub knows_archivers: bool,
-    /// Whether the bookie can correct the placement of all ledgers. Bookies of earlier releases each correct a share.
+    /// See `knows_archivers`.
     #[prost(bool, tag = "17")]
     pub corrects_all_ledgers: bool,
-    /// Whether the bookie ranks repairs by the replicas that are left. Earlier releases count the missing bookies.
+    /// See `knows_archivers`.
     #[prost(bool, tag = "18")]
     pub ranks_by_replicas: bool,
 }
@@ -128,7 +128,7 @@ pub struct LogRetention {
     /// Whether records may go that a cursor has not passed.
     #[prost(bool, tag = "4")]
     pub ignores_cursors: bool,
-    /// A policy that waits for an archiver has its limits only here, so that earlier releases see none.
+    /// A policy that waits for an archiver has its limits only here.
     #[prost(message, optional, tag = "5")]
     pub archived: ::core::option::Option<ArchivedRetention>,
 }
@@ -285,7 +285,7 @@ pub struct StoredOptions {
     /// The group of the bookies.
     #[prost(string, optional, tag = "9")]
     pub group: ::core::option::Option<::prost::alloc::string::String>,
-    /// Whether the replication was set for all later takeovers, and not only passed to one. Not known to 0.1.3.
+    /// Whether the replication was set for all later takeovers, and not only passed to one.
     #[prost(bool, tag = "10")]
     pub is_replication_set: bool,
 }

@@ -25,11 +25,10 @@ pub struct LogMetadata {
     /// The log gets no more records. Requires format version 2 to modify the metadata.
     #[prost(bool, tag = "8")]
     pub sealed: bool,
-    /// Present until a restore from an archive has ended. `restored` is then set too. Older programs may drop this field
-    /// unless it is locked.
+    /// Present until a restore from an archive has ended. `restored` is then set too.
     #[prost(message, optional, tag = "9")]
     pub restoring: ::core::option::Option<Restoring>,
-    /// Why `restored` is set. Releases up to 0.1.4 drop this field, which then reads as 0.
+    /// Why `restored` is set. It is 0 in metadata that was stored before 0.1.5.
     /// 1. a backup of the metastore was restored without the bookies
     /// 2. a recovery of the metastore could not tell where the log ends
     /// 3. the log was restored from an archive
@@ -82,8 +81,7 @@ pub struct OpenSession {
     #[prost(uint32, tag = "4")]
     pub session: u32,
     /// The writer's first unconfirmed entry. From this entry on, the writer sends the bookie's entire share in
-    /// this session, and ignores acknowledgements from earlier sessions. Recoveries and earlier releases omit
-    /// it.
+    /// this session, and ignores acknowledgements from earlier sessions. Recoveries omit it.
     #[prost(uint64, optional, tag = "5")]
     pub resumes_at: ::core::option::Option<u64>,
     /// The id of the ledger's writer, if a bookie fetches its replica or a recovery writes entries back. The bookie stores
@@ -117,7 +115,7 @@ pub struct FragmentDescriptor {
     /// The total payload size of all entries before the fragment, in bytes.
     #[prost(uint64, tag = "6")]
     pub length_before: u64,
-    /// Writers of earlier releases omit it, and bookies of earlier releases drop it.
+    /// Absent in the descriptors that were stored before 0.1.3.
     #[prost(message, optional, tag = "7")]
     pub label: ::core::option::Option<LedgerLabel>,
 }
@@ -183,7 +181,7 @@ pub struct Read {
     /// Whether to fence the ledger first. A recovery must set this on every read.
     #[prost(bool, tag = "3")]
     pub fence: bool,
-    /// Whether the bookie may respond with runs. Earlier releases ignore this, and send single entries.
+    /// Whether the bookie may respond with runs.
     #[prost(bool, tag = "4")]
     pub accepts_runs: bool,
     /// The id of the ledger's writer. If it is set, the bookie refuses the request if it has another ledger with this id.
@@ -212,8 +210,7 @@ pub struct FenceStatus {
     /// Whether the ledger is durably fenced on this bookie.
     #[prost(bool, tag = "2")]
     pub fenced: bool,
-    /// Whether the ledger's writer is connected to this bookie. Bookies of release 0.1.0 never set this field,
-    /// so only has_no_writer proves that no writer is connected.
+    /// Whether the ledger's writer is connected to this bookie.
     #[prost(bool, tag = "3")]
     pub has_writer: bool,
     /// The highest entry on this bookie's disk.
@@ -222,7 +219,7 @@ pub struct FenceStatus {
     /// Whether the ledger's writer is certainly not connected to this bookie.
     #[prost(bool, tag = "5")]
     pub has_no_writer: bool,
-    /// Whether the bookie may have lost a higher last add confirmed. Bookies before 0.1.3 never set this field.
+    /// Whether the bookie may have lost a higher last add confirmed.
     #[prost(bool, tag = "6")]
     pub is_in_limbo: bool,
 }
@@ -252,7 +249,7 @@ pub struct OpenTail {
     #[prost(bool, tag = "7")]
     pub accepts_runs: bool,
     /// How often the bookie sends a BUSY frame while due entries wait for its disk, in milliseconds. It sends none if this
-    /// is 0, and earlier releases never do.
+    /// is 0.
     #[prost(uint32, tag = "8")]
     pub notice_interval_ms: u32,
     /// The id of the ledger's writer. If it is set, the bookie refuses the request if it has another ledger with this id.
@@ -262,7 +259,7 @@ pub struct OpenTail {
     #[prost(uint32, tag = "10")]
     pub filter_period: u32,
     /// If this is not 0, and there is one stripe, the client wants only the entries whose id modulo filter_period is the
-    /// number of a bit that is set. The bookie then begins with a FILTERED frame. Bookies up to 0.1.6 push all entries.
+    /// number of a bit that is set. The bookie then begins with a FILTERED frame.
     #[prost(uint64, tag = "11")]
     pub filter_stripes: u64,
 }
@@ -328,7 +325,7 @@ pub struct Holding {
     /// Whether the bookie knows that the ledger was deleted.
     #[prost(bool, tag = "2")]
     pub deleted: bool,
-    /// The id of the first writer. Omitted if the bookie has only entries from a recovery or a repair of 0.1.4 or earlier.
+    /// The id of the first writer. Omitted if the bookie has only entries that a recovery or a repair stored before 0.1.5.
     #[prost(bytes = "vec", optional, tag = "3")]
     pub writer: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// The first fragment that the writer has sent.
@@ -340,7 +337,7 @@ pub struct Holding {
     /// The ids of the lowest entries on the bookie's disk, at most 64.
     #[prost(uint64, repeated, tag = "6")]
     pub sample: ::prost::alloc::vec::Vec<u64>,
-    /// The highest last add confirmed that the bookie knows. Earlier releases omit it.
+    /// The highest last add confirmed that the bookie knows.
     #[prost(uint64, optional, tag = "7")]
     pub last_add_confirmed: ::core::option::Option<u64>,
 }
@@ -365,16 +362,16 @@ pub struct Load {
     /// The total size of the entries read for clients, in bytes.
     #[prost(uint64, tag = "5")]
     pub read_bytes: u64,
-    /// The names of the connected clients. Earlier releases omit them.
+    /// The names of the connected clients.
     #[prost(string, repeated, tag = "6")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The bookie's clock, as Unix time in milliseconds. Earlier releases omit it.
+    /// The bookie's clock, as Unix time in milliseconds.
     #[prost(uint64, optional, tag = "7")]
     pub time_ms: ::core::option::Option<u64>,
-    /// The open data directories. Earlier releases omit them.
+    /// The open data directories.
     #[prost(message, repeated, tag = "8")]
     pub directories: ::prost::alloc::vec::Vec<DirectoryLoad>,
-    /// Some of the retention policies that this bookie has failed to enforce for a while. Earlier releases omit them.
+    /// Some of the retention policies that this bookie has failed to enforce for a while.
     #[prost(message, repeated, tag = "9")]
     pub unenforced_policies: ::prost::alloc::vec::Vec<UnenforcedPolicy>,
 }
@@ -480,7 +477,7 @@ pub struct ReplicaProgress {
     /// Whether the bookie may have lost entries of the ledger with a disk, and has not refilled them.
     #[prost(bool, tag = "5")]
     pub is_in_limbo: bool,
-    /// Whether the ledger's writer is connected to this bookie. Bookies up to 0.1.6 omit this field.
+    /// Whether the ledger's writer is connected to this bookie.
     #[prost(bool, optional, tag = "6")]
     pub has_writer: ::core::option::Option<bool>,
 }

@@ -116,7 +116,7 @@ pub struct AppendRequest {
     /// Whether no majority has recently acknowledged the leader.
     #[prost(bool, tag = "7")]
     pub lacks_majority: bool,
-    /// The factor by which the leader has extended its timeouts. Earlier releases omit it.
+    /// The factor by which the leader has extended its timeouts.
     #[prost(uint32, tag = "8")]
     pub slowdown: u32,
 }
@@ -208,7 +208,7 @@ pub struct Report {
     /// Whether it is nearly gone, so that the member should get nothing that needs more space.
     #[prost(bool, tag = "4")]
     pub is_nearly_full: bool,
-    /// Whether the member's certificate is not valid by its own clock, so that it should not lead. Earlier releases omit it.
+    /// Whether the member's certificate is not valid by its own clock, so that it should not lead.
     #[prost(bool, optional, tag = "5")]
     pub has_invalid_certificate: ::core::option::Option<bool>,
 }

@@ -32,13 +32,12 @@ pub struct Welcome {
     pub instance: ::prost::alloc::vec::Vec<u8>,
     /// Metastores only: the generation of its data, which each restore from a backup raises, and the
     /// newest one that it knows. A member that has yet to receive the data of its cluster has no generation.
-    /// Earlier releases send neither, which reads as 0. Once a client knows a newer generation, it refuses
-    /// the metastores of older ones.
+    /// Once a client knows a newer generation, it refuses the metastores of older ones.
     #[prost(uint64, optional, tag = "4")]
     pub generation: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     pub newest_generation: ::core::option::Option<u64>,
-    /// The server's release, such as 0.1.3. Releases before that one omit it.
+    /// The server's release, such as 0.2.0.
     #[prost(string, optional, tag = "6")]
     pub release: ::core::option::Option<::prost::alloc::string::String>,
 }

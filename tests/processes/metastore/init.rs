@@ -8,7 +8,7 @@ use crate::harness::{Cli, Member, create_certs, write_config};
 fn waiting_members_say_so_and_two_commands_found_one_cluster() {
     let home = TempDir::new().unwrap();
     create_certs(home.path(), "certs");
-    let mut members = [0, 1, 2].map(|index| Member::new(home.path(), index, None));
+    let mut members = [0, 1, 2].map(|index| Member::new(home.path(), index));
     let addresses = members.each_ref().map(|member| member.address);
     let cli = Cli::new(home.path(), write_config(home.path(), "client.toml", &addresses, "certs"));
     for member in &mut members {

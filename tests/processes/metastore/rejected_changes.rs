@@ -19,7 +19,7 @@ fn assert_unharmed(cluster: &MetastoreCluster, members: &[usize]) {
 #[test]
 fn an_unknown_member_cannot_be_removed_or_lead() {
     let cluster = MetastoreCluster::start(3, 3);
-    let unreachable = Member::new(cluster.home(), 9, None).address.to_string();
+    let unreachable = Member::new(cluster.home(), 9).address.to_string();
     for command in ["remove-member", "transfer-leader"] {
         for name in [UNKNOWN_ID, &unreachable, &cluster.bookies[0].address.to_string()] {
             let error = cluster.cli.run(&["metastore", command, name]).expect_failure(1);
@@ -73,7 +73,7 @@ fn the_last_member_cannot_be_removed() {
 #[test]
 fn an_unreachable_member_is_not_added() {
     let cluster = MetastoreCluster::start(3, 3);
-    let unreachable = Member::new(cluster.home(), 9, None).address.to_string();
+    let unreachable = Member::new(cluster.home(), 9).address.to_string();
     // A bookie is reachable, but not a metastore.
     for address in [&unreachable, &cluster.bookies[0].address.to_string()] {
         let error = cluster.cli.run(&["metastore", "add-member", address]).expect_failure(1);
@@ -86,7 +86,7 @@ fn an_unreachable_member_is_not_added() {
 fn a_member_of_another_cluster_is_not_added() {
     let cluster = MetastoreCluster::start(3, 3);
     // The first has certificates of the same authority and differs only in the id of its cluster.
-    let mut other = Member::new(cluster.home(), 9, None);
+    let mut other = Member::new(cluster.home(), 9);
     other.start(&[]);
     create_certs(cluster.home(), "other-certs");
     let args = ["metastore", "--dir", "foreign", "--certs", "other-certs"];
@@ -107,7 +107,7 @@ fn a_member_of_another_cluster_is_not_added() {
 #[test]
 fn a_new_member_joins_when_the_cluster_is_reachable() {
     let mut cluster = MetastoreCluster::start_first(3, 3);
-    let unreachable = Member::new(cluster.home(), 9, None).address;
+    let unreachable = Member::new(cluster.home(), 9).address;
     let bookie = cluster.bookies[0].address;
     cluster.members[1].spawn(&[unreachable]);
     // A bookie rejects the request to join, so the new member does not wait.

@@ -299,7 +299,7 @@ mod tests {
             (("AWS_ENDPOINT_URL", "localhost:9000"), "not a valid URL"),
             (("AWS_ENDPOINT_URL", "https://id:hidden@localhost"), "not a valid URL"),
             (("AWS_REGION", "eu west"), "only letters"),
-            (("AWS_CA_BUNDLE", "/dev/null"), "no certificate"),
+            (("AWS_CA_BUNDLE", "/dev/null"), "no PEM certificate"),
         ] {
             let variables =
                 keys.into_iter().chain([changed]).map(|it| (it.0.to_owned(), it.1.to_owned()));

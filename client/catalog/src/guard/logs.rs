@@ -102,7 +102,8 @@ impl Change<'_> {
             && after.id == before.id
             && after.epoch == before.epoch
             && after.restored == before.restored
-            && after.restoring == before.restoring;
+            // A trim ends an interrupted restore, which could not be continued.
+            && (after.restoring == before.restoring || after.restoring.is_none());
 
         if before.deleting {
             let continues_deletion = after.deleting && keeps_suffix;

@@ -24,7 +24,8 @@ pub(super) fn defer(
         let Some(before) = locked(&name, read)? else { continue };
         let Some(after) = written::<LogMetadata>(write).filter(|it| !it.deleting) else { continue };
 
-        // A step of the restore keeps the restore state, or ends the restore with the same epoch and first segment.
+        // A step of the restore keeps the restore state, or ends the restore with the same epoch and first segment. A
+        // trim drops the state too, but changes the first segment.
         let is_restore = after.restoring.is_some()
             || (after.epoch, after.segments[0]) == (before.epoch, before.segments[0]);
         if caller.role != Role::Admin || !is_restore {

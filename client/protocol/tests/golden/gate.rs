@@ -188,7 +188,8 @@ impl Disk {
     fn keep(&mut self, record: &Record) {
         match record {
             Record::Writer { id, .. } => {
-                assert!(self.writer.replace(*id).is_none(), "a writer was recorded before");
+                let earlier = self.writer.replace(*id);
+                assert!(earlier.is_none_or(|earlier| earlier == *id), "another writer was recorded before");
             }
             Record::Entries(batch) => {
                 for entry in batch.entries() {

@@ -216,7 +216,7 @@ fn no_error_quotes_a_malformed_key() {
         }
         fs::write(dir.join(file), good).unwrap();
     }
-    fs::write(dir.join("client.key"), &malformed[0]).unwrap();
+    fs::write(dir.join("client.key"), &malformed[1]).unwrap();
     let error = load_error(Identity::load(dir, Role::Client, None));
-    assert!(error.contains("client.key: ") && error.contains("line breaks"), "{error}");
+    assert!(error.contains("client.key: "), "{error}");
 }

@@ -96,18 +96,18 @@ impl CreateOptions {
     }
 
     /// Fails if the namespace or the custom metadata cannot be stored.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         LedgerMetadata::check_namespace(&self.namespace)?;
         check_custom_size(&self.stored_custom_metadata())
     }
 
-    pub(super) fn placement(&self) -> Placement {
+    pub(crate) fn placement(&self) -> Placement {
         let Self { strict_racks, survive_rack_loss, group, .. } = *self;
         Placement { strict_racks, survive_rack_loss, group }
     }
 
     /// Returns the custom metadata to store, which includes the whole placement rule.
-    pub(super) fn stored_custom_metadata(&self) -> BTreeMap<String, Bytes> {
+    pub(crate) fn stored_custom_metadata(&self) -> BTreeMap<String, Bytes> {
         let mut custom = self.placement().added_to(self.custom_metadata.clone());
         // The caller may have copied the custom metadata of another ledger, whose lost ranges must not be inherited.
         custom.remove(inkfast_protocol::lost::KEY);
