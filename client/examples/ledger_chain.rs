@@ -39,7 +39,7 @@ async fn main() -> Result<()> {
     assert_eq!(commands, Vec::from_iter((0..25).map(|number| format!("command {number}"))));
 
     second.append("command 25").await?;
-    second.writer.flush_and_close().await?;
+    second.writer.close().await?;
     cluster.stop().await;
     Ok(())
 }
@@ -68,7 +68,7 @@ impl Wal {
     /// Returns once the command is durable. After an error, it may or may not be in the chain: the next replay tells.
     async fn append(&mut self, command: impl Into<Bytes>) -> Result<()> {
         if self.writer.length() >= LEDGER_BYTES {
-            self.writer.flush_and_close().await?;
+            self.writer.close().await?;
             self.writer = add_ledger(&self.client, &self.list, &mut self.ledgers).await?;
         }
         self.writer.append(command).await?.await?;

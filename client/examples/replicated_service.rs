@@ -187,7 +187,7 @@ impl Leader {
         apply(&mut *self.state.lock().await, &end);
         drop(self.writer.append(end).await?);
         self.writer.ensure_linearizable().await?;
-        self.writer.log().trim_consumed(begin).await.map(drop)
+        self.writer.log().trim(begin).await.map(drop)
     }
 }
 

@@ -169,15 +169,20 @@ impl Log {
         self.runtime.block_on(self.log.first())
     }
 
-    /// [Trims](crate::Log::trim_consumed) the whole segments before a position that all cursors have passed. Returns
-    /// the first remaining position.
-    pub fn trim_consumed(&self, before: u64) -> Result<u64, Error> {
-        self.runtime.block_on(self.log.trim_consumed(before))
-    }
-
-    /// [Trims](crate::Log::trim) the whole segments before a position. Returns the first remaining position.
+    /// [Trims](crate::Log::trim) the whole segments before a position that all cursors have passed. Returns the first
+    /// remaining position.
     pub fn trim(&self, before: u64) -> Result<u64, Error> {
         self.runtime.block_on(self.log.trim(before))
+    }
+
+    /// The same as [`trim`](Self::trim).
+    pub fn trim_consumed(&self, before: u64) -> Result<u64, Error> {
+        self.trim(before)
+    }
+
+    /// [Trims](crate::Log::trim_forced) the whole segments before a position, whatever cursors need.
+    pub fn trim_forced(&self, before: u64) -> Result<u64, Error> {
+        self.runtime.block_on(self.log.trim_forced(before))
     }
 
     /// [Deletes](crate::Log::delete) the log.
@@ -235,6 +240,12 @@ impl LogWriter {
 }
 
 impl RecordIter {
+    /// Lets the read [end early](Items::allow_incomplete), instead of failing with [`Error::Incomplete`].
+    #[must_use]
+    pub fn allow_incomplete(self) -> Self {
+        Self(self.0.allow_incomplete())
+    }
+
     /// Returns whether the read [may have omitted](Items::may_be_incomplete) confirmed records. Ask at its end.
     pub fn may_be_incomplete(&self) -> bool {
         self.0.may_be_incomplete()
@@ -252,6 +263,12 @@ impl Iterator for RecordIter {
 impl<T> ItemIter<T> {
     fn new(items: Items<T>, runtime: &Arc<Threads>) -> Self {
         Self { items, runtime: Arc::clone(runtime) }
+    }
+
+    /// Lets the read [end early](Items::allow_incomplete), instead of failing with [`Error::Incomplete`].
+    #[must_use]
+    pub fn allow_incomplete(self) -> Self {
+        Self { items: self.items.allow_incomplete(), ..self }
     }
 
     /// Returns whether the read [may have omitted](Items::may_be_incomplete) confirmed entries. Ask at its end.

@@ -295,7 +295,8 @@ impl Client {
     /// # }
     /// ```
     pub async fn open_ledger(&self, ledger: LedgerId) -> Result<LedgerReader, Error> {
-        Ok(self.reader(self.runtime().run(self.catalog.ledger(ledger).err_into()).await?))
+        let found = self.runtime().run(self.catalog.ledger(ledger).err_into()).await;
+        Ok(self.reader(self.verify_absence(found).await?))
     }
 
     /// Recovers and closes the ledger of a crashed writer, and opens it for reading. If the writer is still
@@ -335,7 +336,8 @@ impl Client {
     /// ```
     pub async fn recover_ledger(&self, ledger: LedgerId) -> Result<LedgerReader, Error> {
         let recovery = recover::recover(&self.bookies, ledger, recover::Terms::default());
-        Ok(self.reader(self.runtime().run(recovery).await?))
+        let recovered = self.runtime().run(recovery).await;
+        Ok(self.reader(self.verify_absence(recovered).await?))
     }
 
     /// Determines what is left of a ledger whose recovery fails because replicas are permanently lost. Fences
@@ -401,7 +403,8 @@ impl Client {
 
     /// Returns the metadata of a ledger.
     pub async fn ledger_metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, Error> {
-        Ok(self.runtime().run(self.catalog.ledger(ledger).err_into()).await?.value)
+        let found = self.runtime().run(self.catalog.ledger(ledger).err_into()).await;
+        Ok(self.verify_absence(found).await?.value)
     }
 
     /// Deletes a ledger in any state. Its id is never reused.
@@ -410,8 +413,16 @@ impl Client {
     pub async fn delete_ledger(&self, ledger: LedgerId) -> Result<(), Error> {
         match self.runtime().run(self.catalog.delete(ledger).err_into()).await {
             Err(Error::LedgerDeleted(_)) => Ok(()),
-            deleted => deleted,
+            deleted => self.verify_absence(deleted).await,
         }
+    }
+
+    /// Passes on the outcome of a call on a ledger, but [`Error::LedgerNotFound`] only if that is certain.
+    async fn verify_absence<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+        if let Err(Error::LedgerNotFound(ledger)) = outcome {
+            self.runtime().run(self.catalog.check_absence_of_ledger(ledger).err_into()).await?;
+        }
+        outcome
     }
 
     /// Returns a bookie's load counters since it started.

@@ -201,9 +201,10 @@ pub enum Error {
     PropertiesChanged(String),
     /// An admin has accepted the loss of entries of a ledger. Resume reading at `to` if you can skip them. Readers of
     /// a log get [`Lost`](Self::Lost) instead.
-    #[error(
-        "ledger {ledger}: entry {from} cannot be read: an admin has accepted its loss; the ledger continues at {to}"
-    )]
+    ///
+    /// A read to the end of a [force-closed](crate::ledger::LedgerMetadata::forced_end) ledger also ends with this
+    /// error, because confirmed entries may have followed. Then `to` is `i64::MAX`, and a read from there is empty.
+    #[error("{}", describe_loss(*ledger, *from, *to))]
     EntriesLost {
         /// The ledger.
         ledger: LedgerId,
@@ -232,6 +233,29 @@ pub enum Error {
     /// continues at the same record.
     #[error("{}", being_restored(.0))]
     Restoring(String),
+    /// A read has returned all records that are known to be confirmed, but later ones may be confirmed too. The writer
+    /// has crashed or is frozen, or the metastore is unreachable.
+    ///
+    /// Call [`take_over`](crate::Log::take_over), [`roll`](crate::Log::roll) or
+    /// [`recover_ledger`](crate::Client::recover_ledger), and retry: a stream continues at the same record. To do
+    /// without those records, use [`allow_incomplete`](crate::Items::allow_incomplete).
+    #[error("{0}")]
+    Incomplete(String),
+}
+
+/// The `to` of [`Error::EntriesLost`] if it is unknown how many entries a ledger has lost at its end.
+pub const UNKNOWN_END: EntryId = EntryId::new(i64::MAX.unsigned_abs());
+
+fn describe_loss(ledger: LedgerId, from: EntryId, to: EntryId) -> String {
+    if to == UNKNOWN_END {
+        let command = CommandLine::new("ledger show").arg(ledger);
+        return format!(
+            "ledger {ledger} was force-closed, and may have lost confirmed entries from entry {from} on: see `{command}`"
+        );
+    }
+    format!(
+        "ledger {ledger}: entry {from} cannot be read: an admin has accepted its loss; the ledger continues at {to}"
+    )
 }
 
 /// The category of an [`Error`], by what the caller can do about it.
@@ -330,6 +354,7 @@ impl Error {
             | Self::BudgetFull
             | Self::ArchiveUnavailable(_)
             | Self::Restoring(_)
+            | Self::Incomplete(_)
             | Self::Network(NetworkError(
                 WireError::Resolve { .. }
                 | WireError::TimedOut { .. }
@@ -404,6 +429,7 @@ impl Error {
             Self::ArchiveUnavailable { .. } => 31,
             Self::Diverged { .. } => 32,
             Self::Restoring { .. } => 33,
+            Self::Incomplete { .. } => 34,
         }
     }
 

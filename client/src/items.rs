@@ -3,8 +3,6 @@
 use std::fmt;
 use std::ops::{Bound, Range, RangeBounds};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -22,41 +20,27 @@ pub(crate) const RESUME_DELAY: Duration = Duration::from_millis(100);
 /// any other error, the stream yields nothing. So it never ends early, unless it has returned such an error.
 pub struct Items<T> {
     stream: BoxStream<'static, Result<T, Error>>,
-    /// Only a read that can reach the end of an open ledger has this.
-    incomplete: Option<IncompleteFlag>,
-}
-
-/// The flag by which a read tells its stream that it may have omitted confirmed records. Clones are the same flag.
-#[derive(Clone, Default)]
-pub(crate) struct IncompleteFlag(Arc<AtomicBool>);
-
-impl IncompleteFlag {
-    pub(crate) fn store(&self, may_be_incomplete: bool) {
-        self.0.store(may_be_incomplete, Ordering::SeqCst);
-    }
+    allows_incomplete: bool,
+    /// Whether the stream has ended in place of an [`Error::Incomplete`].
+    has_ended_early: bool,
 }
 
 impl<T> Items<T> {
     pub(crate) fn new(items: impl Stream<Item = Result<T, Error>> + Send + 'static) -> Self {
-        Self { stream: items.fuse().boxed(), incomplete: None }
+        Self { stream: items.fuse().boxed(), allows_incomplete: false, has_ended_early: false }
     }
 
-    /// Makes the stream report what its read stores in a flag.
-    pub(crate) fn reporting(self, flag: IncompleteFlag) -> Self {
-        Self { incomplete: Some(flag), ..self }
+    /// Lets a read of a ledger or a log end after the records that are known to be confirmed, where it would otherwise
+    /// fail with [`Error::Incomplete`].
+    #[must_use]
+    pub fn allow_incomplete(self) -> Self {
+        Self { allows_incomplete: true, ..self }
     }
 
-    /// Returns whether this read of a ledger or a log may have omitted confirmed records. Ask once the stream has ended.
-    ///
-    /// A read ends at the last record that the bookies know to be confirmed. If the writer has crashed or is frozen,
-    /// they may have later ones. This is then true, and a warning is logged. To get them all, call
-    /// [`recover_ledger`](crate::Client::recover_ledger) or [`take_over`](crate::Log::take_over), and read again. If
-    /// it is false, the stream has returned every record of its range that was confirmed before the read began.
-    ///
-    /// The read waits a second or two for the writer before it gives up. This can also be true although the writer is
-    /// alive, if the reader cannot reach the metastore, or enough bookies, to verify the end.
+    /// Returns whether a read with [`allow_incomplete`](Self::allow_incomplete) may have omitted confirmed records. Ask
+    /// once the stream has ended.
     pub fn may_be_incomplete(&self) -> bool {
-        self.incomplete.as_ref().is_some_and(|flag| flag.0.load(Ordering::SeqCst))
+        self.has_ended_early
     }
 
     /// Creates a stream that only fails.
@@ -113,7 +97,7 @@ impl<T> Items<T> {
 
     /// Returns the next item, or `None` at the end. Cancel-safe: dropping the future loses no item.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
-        self.stream.next().await
+        StreamExt::next(self).await
     }
 }
 
@@ -121,7 +105,15 @@ impl<T> Stream for Items<T> {
     type Item = Result<T, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.stream.poll_next_unpin(context)
+        if self.has_ended_early {
+            return Poll::Ready(None);
+        }
+        let item = ready!(self.stream.poll_next_unpin(context));
+        if self.allows_incomplete && matches!(item, Some(Err(Error::Incomplete(_)))) {
+            self.has_ended_early = true;
+            return Poll::Ready(None);
+        }
+        Poll::Ready(item)
     }
 }
 

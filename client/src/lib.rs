@@ -18,7 +18,7 @@
 //! // let client = inkfast::Client::from_env().await?; // reads the file named by INKFAST_CONFIG
 //! let writer = client.create_ledger(CreateOptions::default()).await?;
 //! writer.append("first").await?.await?; // durable on an ack quorum
-//! writer.flush_and_close().await?;
+//! writer.close().await?;
 //!
 //! let mut entries = client.open_ledger(writer.id()).await?.read(..);
 //! while let Some(entry) = entries.next().await {
@@ -100,7 +100,7 @@
 //! - If a log's leader and the metastore's leader die at the same time, a standby waits for the metastore's election.
 //!   It then waits for a whole lease, because the new leader of the metastore restarts every lease.
 //! - While the metastore is down, a client's first read to the end of an open ledger waits for the `metastore`
-//!   deadline. All such reads report that they may be incomplete.
+//!   deadline. All such reads end with [`Error::Incomplete`].
 //! - While the metastore of a cluster with ACLs is down, a ledger's first append or read on each bookie waits, because
 //!   the bookie must look up the permissions.
 //!
@@ -216,6 +216,7 @@ pub mod admin {
 /// What the crates `inkfast-control`, `inkfast-archive` and `inkfast-c` need besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
 #[doc(hidden)]
 pub mod internal {
+    pub use inkfast_protocol::ReplicationChange;
     pub use inkfast_protocol::metadata::check_custom_key;
 
     pub use crate::bookies::{
@@ -223,6 +224,7 @@ pub mod internal {
         warn_of_future_time,
     };
     pub use crate::clock::unix_time_ms;
+    pub use crate::error::UNKNOWN_END;
     pub use crate::ledger::read::ReadEnd;
     pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
     pub use crate::runtime::start_runtime;

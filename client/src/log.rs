@@ -11,6 +11,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
+use futures::future::try_join;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{
@@ -19,7 +20,6 @@ use inkfast_protocol::log::{
 use inkfast_wire::Role;
 
 use crate::ledger::read::EndSearch;
-use crate::warnings::{Cause, warn_once};
 use crate::{Client, Error, Items};
 
 use operations::run;
@@ -105,13 +105,13 @@ const READ_TRIES_MAX: usize = 10;
 pub struct Log {
     client: Client,
     name: Arc<str>,
-    /// The options for takeovers, or `None` to use the options that are stored with the log.
-    options: Option<LogOptions>,
+    /// What takeovers change in the options that are stored with the log.
+    options: LogOptions,
 }
 
 impl Log {
     pub(crate) fn new(client: Client, name: &str) -> Self {
-        Self { client, name: name.into(), options: None }
+        Self { client, name: name.into(), options: LogOptions::default() }
     }
 
     /// Returns the log's name.
@@ -195,8 +195,8 @@ impl Log {
     /// A client [with an archive](Client::with_archive) also reads trimmed records, if the range has a start. It
     /// takes records whose replicas were given up from the archive too.
     ///
-    /// The last records of a crashed writer may not be visible until the next takeover. The read then logs a warning,
-    /// and its stream [says so](Items::may_be_incomplete). Each call asks the metastore: for many short reads, keep a
+    /// The last records of a crashed writer may not be visible until the next takeover. The read then fails with
+    /// [`Error::Incomplete`], after the records that are known. Each call asks the metastore: for many short reads, keep a
     /// [`reader`](Self::reader).
     pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
         self.reader().read(positions)
@@ -237,22 +237,32 @@ impl Log {
 
     /// Returns the position of the next record: every confirmed record is before it.
     ///
-    /// The last records of a crashed writer may not be counted until the next takeover. Then a warning is logged, and
-    /// [`info`](Self::info) says so. Fails with [`Error::Restoring`] while the log is being restored from an archive.
+    /// After a crash of the writer, it may fail with [`Error::Incomplete`] until the next takeover. Then
+    /// [`info`](Self::info) has a lower bound. Fails with [`Error::Restoring`] while the log is being restored from an
+    /// archive.
     pub async fn end(&self) -> Result<u64, Error> {
+        let end = self.find_end(EndSearch::Patient).await?;
+        if end.may_be_incomplete {
+            return Err(records::incomplete(self));
+        }
+        Ok(end.position)
+    }
+
+    /// Returns the position after the records that are known to be confirmed. A reader that starts there skips no later
+    /// record.
+    #[doc(hidden)]
+    pub async fn known_end(&self) -> Result<u64, Error> {
+        Ok(self.find_end(EndSearch::Thorough).await?.position)
+    }
+
+    async fn find_end(&self, search: EndSearch) -> Result<records::LogEnd, Error> {
         let read_end = async || {
             let metadata = self.metadata().await?;
             if metadata.value.is_locked() {
                 return Err(self.error(LogError::Restoring));
             }
-            let end = records::end(self, &metadata, EndSearch::Thorough).await?;
-            if end.may_be_incomplete {
-                warn_once!(
-                    self.client.connections(), Cause::Incomplete(metadata.value.last().ledger),
-                    log = %self.name, "later records may be confirmed: {}", records::recovery_advice(self)
-                );
-            }
-            Ok(end.position)
+            let is_current = self.client.catalog().check_not_rolled_back().err_into();
+            Ok(try_join(records::end(self, &metadata, search), is_current).await?.0)
         };
         self.client.runtime().run(repeat_if_trimmed(read_end)).await
     }
@@ -366,9 +376,11 @@ impl Log {
     async fn metadata(&self) -> Result<VersionedLog, Error> {
         check_name(&self.name).map_err(Error::Invalid)?;
         let found = self.client.catalog().log(&self.name).await?;
-        found
-            .filter(|log| !log.value.deleting)
-            .ok_or_else(|| Error::LogNotFound(self.name.to_string()))
+        if let Some(log) = found.filter(|log| !log.value.deleting) {
+            return Ok(log);
+        }
+        self.client.catalog().check_absence_of_log().await?;
+        Err(Error::LogNotFound(self.name.to_string()))
     }
 
     /// Reads the metadata of the log with this id.

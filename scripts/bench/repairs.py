@@ -32,7 +32,7 @@ def id_of(bookie: Daemon) -> str:
 
 
 async def configure_repairs(cluster: MeasuredCluster, *options: object) -> None:
-    print(await cluster.run("bookie", "repairs", "--delay", REPAIR_DELAY_SECONDS, *options), end="", flush=True)
+    print(await cluster.run("bookie", "repairs", "--delay", f"{REPAIR_DELAY_SECONDS}s", *options), end="", flush=True)
 
 
 async def repair_last_bookie(cluster: MeasuredCluster) -> float:

@@ -157,6 +157,7 @@ public final class Driver {
             case "end" -> List.of(log().end());
             case "seal" -> List.of(log().seal());
             case "position_at" -> List.of(log().positionAt(Instant.ofEpochMilli(number(2))));
+            case "trim_forced" -> List.of(log().trimForced(number(2)));
             case "trim_consumed" -> List.of(log().trimConsumed(number(2)));
             case "trim" -> List.of(log().trim(number(2)));
             case "position_near" -> {
@@ -354,7 +355,7 @@ public final class Driver {
     }
 
     private static List<?> count(LogIterator<?> items) {
-        int count = collect(items, Long.MAX_VALUE).size();
+        int count = collect(items.allowIncomplete(), Long.MAX_VALUE).size();
         return List.of(count, items.mayBeIncomplete());
     }
 

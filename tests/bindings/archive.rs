@@ -31,7 +31,7 @@ fn read_trimmed_records(language: Language) {
     expect(&[("cursor_set s billing 1", "ok"), ("append a third", "ok 2"), ("close a", "ok 3")]);
     assert!(runtime.block_on(archiver.pass(None, &|_| {})).unwrap().failed.is_empty());
     expect(&[
-        ("trim s 2", "ok 2"),
+        ("trim_forced s 2", "ok 2"),
         ("read s - -", "ok 2:third"),
         ("read s 0 -", "ok 0:first 1:second 2:third"),
         ("tail s 1 2", "ok 1:second 2:third"),

@@ -59,10 +59,12 @@ fn read_before_and_after_recovery(languages: &[Language]) {
         let mut driver = Driver::start(language, &cluster);
         for (command, output) in [
             (format!("open_ledger r {ledger}"), "ok open - -"),
+            ("entries r - -".to_owned(), "error unavailable 34"),
             ("count r".to_owned(), "ok 2 1"),
             (format!("recover_ledger r {ledger}"), "ok closed 2 21"),
             ("count r".to_owned(), "ok 3 0"),
             (format!("count {log}"), "ok 2 1 1"),
+            (format!("end {log}"), "error unavailable 34"),
             (format!("take w {log}"), "ok 3"),
             (format!("count {log}"), "ok 3 0 0"),
         ] {

@@ -308,8 +308,10 @@ static int on_ledger(inkfast_handle options) {
     inkfast_handle ledger = named(words[1])->handle;
     if (is("metadata")) return print_metadata(ledger);
     if (is("last_confirmed")) return show(inkfast_last_add_confirmed(ledger), "last_entry");
-    if (is("count") && ledger != 0) return count_items(inkfast_ledger_read(ledger, 0));
-    if (is("count")) return count_items(inkfast_read(LOG(1), 0)) && show(inkfast_info(LOG(1)), "may_be_incomplete");
+    if (is("count")) inkfast_options_number(options, "allow_incomplete", 1);
+    if (is("count") && ledger != 0) return count_items(inkfast_ledger_read(ledger, options));
+    if (is("count"))
+        return count_items(inkfast_read(LOG(1), options)) && show(inkfast_info(LOG(1)), "may_be_incomplete");
     if (!is("entries") && !is("follow")) return on_object(options);
     set_unless_absent(options, "from", 2);
     if (is("entries")) set_unless_absent(options, "to", 3);
@@ -369,6 +371,7 @@ static int execute(inkfast_handle options) {
     if (is("end")) return show(inkfast_end(LOG(1)), "end");
     if (is("seal")) return show(inkfast_seal(LOG(1)), "end");
     if (is("position_at")) return show(inkfast_position_at(LOG(1), (uint64_t)argument(2)), "position");
+    if (is("trim_forced")) return show(inkfast_trim_forced(LOG(1), (uint64_t)argument(2)), "first");
     if (is("trim_consumed")) return show(inkfast_trim_consumed(LOG(1), (uint64_t)argument(2)), "first");
     if (is("trim")) return show(inkfast_trim(LOG(1), (uint64_t)argument(2)), "first");
     if (is("trim_older")) return show(inkfast_trim_older_us(LOG(1), (uint64_t)argument(2) * 1000), "first");

@@ -142,8 +142,8 @@ class Driver:
 
     async def do_count(self, name):
         if name in self.ledgers:
-            return await count_items(self.ledgers[name].read())
-        results = await count_items(self.log(name).read())
+            return await count_items(self.ledgers[name].read(allow_incomplete=True))
+        results = await count_items(self.log(name).read(allow_incomplete=True))
         info = await resolve(self.log(name).info())
         return [*results, info.may_be_incomplete]
 
@@ -266,6 +266,9 @@ class Driver:
     async def do_position_at(self, log, time):
         return [await resolve(self.log(log).position_at(int(time) / 1000))]
 
+    async def do_trim_forced(self, log, position):
+        return [await resolve(self.log(log).trim_forced(int(position)))]
+
     async def do_trim_consumed(self, log, position):
         return [await resolve(self.log(log).trim_consumed(int(position)))]
 
@@ -318,7 +321,8 @@ class Driver:
         return [*quorums, options.strict_racks, options.segment_bytes, milliseconds(options.segment_age)]
 
     async def do_retain(self, log, age, size):
-        retention = inkfast.Retention(age=None if age == "-" else int(age) / 1000, bytes=optional(size))
+        limits = {"age": None if age == "-" else int(age) / 1000, "bytes": optional(size)}
+        retention = inkfast.Retention(**{name: limit for name, limit in limits.items() if limit is not None})
         await resolve(self.log(log).set_retention(retention))
 
     async def do_retention(self, log):

@@ -25,6 +25,18 @@ mod rust_driver_008836b;
 /// The drivers and scripts that run: the current ones, and those of the last release.
 const RELEASES: [Option<&str>; 2] = [None, Some("008836b")];
 
+/// The steps in Releases that the scripts of the last release must take, as replacements within their lines.
+const UPGRADE_STEPS: [(&str, &str); 3] = [
+    // The drivers of that release cannot force a trim, so the cursor is moved, as the script's end expects it.
+    (
+        "trim l 2 => ok 2",
+        "cursor_get l old => ok 0\ncursor_set l old 2 => ok\ntrim l 2 => ok 2\ncursor_get l old => ok 2\ncursor_set l old 0 => ok",
+    ),
+    ("set_options l segment_bytes=7000", "set_options l segment_bytes=7000 ack_quorum=2"),
+    // The numbers that are not given now follow an ack quorum of 4, so it is no longer invalid.
+    ("ack_quorum=4", "ack_quorum=0"),
+];
+
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {
     let runtime = Runtime::new().unwrap();
@@ -38,7 +50,11 @@ fn run_golden_scripts(language: Language) {
             let script = script.unwrap().path();
             let (runtime, cluster) = start();
             let mut driver = Driver::of(release, language, &cluster);
-            for line in fs::read_to_string(&script).unwrap().lines() {
+            let mut lines = fs::read_to_string(&script).unwrap();
+            for (old, new) in UPGRADE_STEPS.iter().filter(|_| release.is_some()) {
+                lines = lines.replace(old, new);
+            }
+            for line in lines.lines() {
                 let (command, output) = line.split_once(" => ").unwrap();
                 assert_eq!(driver.run(command), output, "{language:?}, {script:?}: {command}");
             }

@@ -354,6 +354,7 @@ async fn on_log(log: &Log, command: &str, rest: &[&str]) -> Results {
             one(log.trim_older(UNIX_EPOCH + Duration::from_millis(number(time))).await?)
         }
         ("roll", []) => one(log.roll().await?),
+        ("trim_forced", [position]) => one(log.trim_forced(number(position)).await?),
         ("trim_consumed", [position]) => one(log.trim_consumed(number(position)).await?),
         ("trim", [position]) => one(log.trim(number(position)).await?),
         ("created", []) => log.created().await.map(none),
@@ -401,7 +402,8 @@ async fn on_settings(log: &Log, command: &str, rest: &[&str]) -> Results {
     }
 }
 
-async fn count<T>(mut items: Items<T>) -> Results {
+async fn count<T>(items: Items<T>) -> Results {
+    let mut items = items.allow_incomplete();
     let count = items.by_ref().try_collect::<Vec<_>>().await?.len();
     one(format!("{count} {}", u8::from(items.may_be_incomplete())))
 }
@@ -430,11 +432,14 @@ fn entry_range(from: &str, to: &str) -> (Bound<EntryId>, Bound<EntryId>) {
 fn log_options(options: &[&str]) -> Result<Option<LogOptions>, Error> {
     let given = ["ensemble", "ack_quorum", "segment_bytes"]
         .map(|name| option(options, name).map(|it| it.parse().unwrap()));
-    let replication = Replication::new(given[0].unwrap_or(3), 3, given[1].unwrap_or(2))
-        .map_err(Error::Invalid)?;
-    let options = LogOptions::default()
-        .with_replication(replication)
-        .with_segment_bytes(given[2].unwrap_or(1 << 30) as u64);
+    let mut options = LogOptions::default();
+    if given[..2] != [None; 2] {
+        let replication = Replication::new(given[0].unwrap_or(3), 3, given[1].unwrap_or(2));
+        options = options.with_replication(replication.map_err(Error::Invalid)?);
+    }
+    if let Some(bytes) = given[2] {
+        options = options.with_segment_bytes(bytes as u64);
+    }
     Ok((given != [None; 3]).then_some(options))
 }
 

@@ -7,7 +7,7 @@ import {open, startBrowser, startCluster} from './harness.js';
 let cluster, browser, page;
 
 before(async () => {
-  [cluster, browser] = await Promise.all([startCluster('start', 'cluster', '--bookies', '6', '--controlled'), startBrowser()]);
+  [cluster, browser] = await Promise.all([startCluster('start', 'cluster', '--http-records', '--bookies', '6', '--controlled'), startBrowser()]);
   cluster.run(['bookie', 'repairs', '--delay', '1h']);
   // These are the ledgers 0, 1 and 2.
   cluster.run(['ledger', 'write'], 'entry\n');

@@ -11,7 +11,7 @@ const lines = (count, line) => Array.from({length: count}, (_, index) => `${line
 let cluster, browser, page;
 
 before(async () => {
-  [cluster, browser] = await Promise.all([startCluster('start', 'cluster'), startBrowser()]);
+  [cluster, browser] = await Promise.all([startCluster('start', 'cluster', '--http-records'), startBrowser()]);
   cluster.run(['log', 'write', 'orders'], lines(100, (index) => `{"order":${index},"id":12345678901234567890}`));
   // The archiver stays 50 records behind, which is more than any consumer.
   const archive = join(dirname(cluster.config), 'archive');

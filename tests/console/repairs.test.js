@@ -5,7 +5,7 @@ import {test} from 'node:test';
 import {open, startBrowser, startCluster} from './harness.js';
 
 test('a repair that cannot start says what it waits for', async (context) => {
-  const [cluster, browser] = await Promise.all([startCluster('start', 'cluster', '--bookies', '4', '--controlled'), startBrowser()]);
+  const [cluster, browser] = await Promise.all([startCluster('start', 'cluster', '--http-records', '--bookies', '4', '--controlled'), startBrowser()]);
   context.after(() => Promise.all([browser.close(), cluster.stop()]));
   cluster.run(['bookie', 'repairs', '--delay', '1h']);
   const page = await open(browser, cluster.url);

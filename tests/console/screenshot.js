@@ -25,7 +25,7 @@ async function write(cluster, [log, bytes, rate], signal) {
 }
 
 async function shootFrontPage(browser, path) {
-  const cluster = await startCluster('start', 'cluster', '--metastores', '3');
+  const cluster = await startCluster('start', 'cluster', '--http-records', '--metastores', '3');
   const done = new AbortController();
   const writers = LOGS.map((log) => write(cluster, log, done.signal));
   try {
@@ -42,7 +42,7 @@ async function shootFrontPage(browser, path) {
 
 /** The sixth bookie is stopped while the ledger is created, so it is the spare. */
 async function shootLedger(browser, path) {
-  const cluster = await startCluster('start', 'cluster', '--bookies', '6', '--controlled');
+  const cluster = await startCluster('start', 'cluster', '--http-records', '--bookies', '6', '--controlled');
   try {
     const page = await open(browser, cluster.url, WINDOW);
     cluster.control('stop 5');

@@ -1,5 +1,7 @@
 //! Races of the archiver, and trims that wait for it.
 
+use std::time::SystemTime;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,7 +44,7 @@ async fn an_archiver_returns_to_a_cursor_that_was_moved_back_during_its_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trim_of_an_adapter_waits_for_the_archiver_but_for_no_consumer() {
+async fn only_a_forced_trim_deletes_what_the_archiver_or_a_consumer_needs() {
     let ((cluster, client), home) = (start(3).await, TempDir::new().unwrap());
     let log = client.log("orders");
     let write_segment = async || {
@@ -53,10 +55,7 @@ async fn the_trim_of_an_adapter_waits_for_the_archiver_but_for_no_consumer() {
     write_segment().await;
     write_segment().await;
     log.set_retention(Retention::default().with_archiver("client".parse().unwrap())).await.unwrap();
-    let stale = log.cursor("billing");
-    let (_, version) = stale.get().await.unwrap();
-    stale.set(1, version).await.unwrap();
-    assert_eq!(log.trim_archived(6).await.unwrap(), 0);
+    assert_eq!(log.trim(6).await.unwrap(), 0);
 
     let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
     archive.init().await.unwrap();
@@ -64,12 +63,12 @@ async fn the_trim_of_an_adapter_waits_for_the_archiver_but_for_no_consumer() {
     assert!(archiver.pass(None, &|_| {}).await.unwrap().failed.is_empty());
     write_segment().await;
     write_segment().await;
-    assert_eq!(log.trim_archived(3).await.unwrap(), 3);
-    let admin = Client::connect(cluster.admin_config()).await.unwrap();
-    admin.catalog().pause_retention().await.unwrap();
-    assert_eq!(log.trim_archived(9).await.unwrap(), 3);
-    admin.catalog().resume_retention().await.unwrap();
-    assert_eq!(log.trim_archived(9).await.unwrap(), 6);
+    let cursor = log.cursor("billing");
+    cursor.set(4, cursor.get().await.unwrap().1).await.unwrap();
+    assert_eq!(log.trim_older(SystemTime::now()).await.unwrap(), 3);
+    cursor.delete().await.unwrap();
+    assert_eq!(log.trim(9).await.unwrap(), 6);
+    assert_eq!(log.trim_forced(9).await.unwrap(), 9);
     cluster.stop().await;
 }
 
@@ -141,7 +140,7 @@ async fn a_refused_note_is_stored_by_a_later_pass() {
     let trims = home.path().join("trims");
     fs::write(&trims, "").unwrap();
     let pass = archiver.pass(None, &|_| {}).await.unwrap();
-    assert!(pass.failed.is_empty(), "{pass:?}");
+    assert!(pass.failed.contains_key("orders"), "{pass:?}");
 
     fs::remove_file(&trims).unwrap();
     let pass = archiver.pass(None, &|_| {}).await.unwrap();

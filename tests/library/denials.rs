@@ -288,7 +288,7 @@ async fn one_ledger_never_fails_a_list() {
     assert_eq!(list(None).await.unwrap(), ids);
     assert_eq!(list(Some("default")).await.unwrap(), ids);
     fixture.grant(None).await;
-    assert_eq!(list(Some("default")).await.unwrap(), []);
+    assert_denied("list", "--namespace --read", list(Some("default"))).await;
     fixture.set_blocked(true).await;
     assert_denied("list", BLOCKED, list(Some("default"))).await;
     fixture.cluster.stop().await;

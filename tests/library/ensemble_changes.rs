@@ -112,7 +112,7 @@ async fn appends_without_an_ack_quorum_fail_after_the_deadline() {
     assert!(stopped.iter().all(|bookie| why.contains(&bookie.to_string())), "{why}");
     assert!(writer.append("late").await.is_err_and(|error| error.has_ended()));
     // The ledger ends at the last confirmed entry.
-    assert_eq!(writer.close().await.unwrap(), Some(EntryId::FIRST));
+    assert_eq!(writer.close_at_last_add_confirmed().await.unwrap(), Some(EntryId::FIRST));
     cluster.stop().await;
 }
 

@@ -31,9 +31,11 @@ async fn a_close_that_fails_appends_warns_of_them() {
     let pending = writer.append_all(["a", "b"]).await.unwrap();
     assert_eq!(writer.length(), 6);
 
-    assert_eq!(writer.close().await.unwrap(), Some(EntryId::FIRST));
-    writer.close().await.unwrap();
-    let [warning] = &warnings.take("flush_and_close")[..] else { panic!("not one warning") };
+    assert_eq!(writer.close_at_last_add_confirmed().await.unwrap(), Some(EntryId::FIRST));
+    writer.close_at_last_add_confirmed().await.unwrap();
+    let [warning] = &warnings.take("without its unconfirmed")[..] else {
+        panic!("not one warning")
+    };
     assert!(warning.contains("entries=2"), "{warning}");
     for append in pending {
         assert!(matches!(append.await, Err(Error::Closed(_))));
@@ -44,21 +46,21 @@ async fn a_close_that_fails_appends_warns_of_them() {
 }
 
 #[tokio::test]
-async fn flush_and_close_keeps_the_pending_appends() {
+async fn a_close_keeps_the_pending_appends() {
     let warnings = Warnings::start();
     let (cluster, client) = start(3).await;
     let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
     let _pending = ["a", "b"].map(|payload| writer.try_append(payload).unwrap());
     assert_eq!(writer.last_add_confirmed(), None);
 
-    assert_eq!(writer.flush_and_close().await.unwrap(), Some(EntryId::new(1)));
+    assert_eq!(writer.close().await.unwrap(), Some(EntryId::new(1)));
     assert_eq!(payloads(&client.open_ledger(writer.id()).await.unwrap()).await, ["a", "b"]);
-    assert_eq!(warnings.take("flush_and_close"), [""; 0]);
+    assert_eq!(warnings.take("without its unconfirmed"), [""; 0]);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn flush_and_close_reports_a_failed_append_and_closes_the_ledger_before_it() {
+async fn a_close_reports_a_failed_append_and_closes_the_ledger_before_it() {
     let (mut cluster, client) = start(3).await;
     let writer = impatient(&cluster).await.create_ledger(CreateOptions::default()).await.unwrap();
     writer.append("kept").await.unwrap().await.unwrap();
@@ -66,7 +68,7 @@ async fn flush_and_close_reports_a_failed_append_and_closes_the_ledger_before_it
     let failed = writer.append("failed").await.unwrap().await.unwrap_err();
     assert!(failed.may_have_happened(), "{failed:?}");
 
-    let closed = writer.flush_and_close().await;
+    let closed = writer.close().await;
     assert!(matches!(closed, Err(Error::WriterEnded { .. })), "{closed:?}");
     let end = LedgerState::Closed { last: Some(EntryId::FIRST), length: 4 };
     assert_eq!(client.ledger_metadata(writer.id()).await.unwrap().state, end);

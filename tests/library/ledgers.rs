@@ -64,7 +64,7 @@ async fn a_recovered_ledger_fences_its_writer() {
     assert!(matches!(writer.append("c").await, Err(Error::Fenced(_))));
     let ledger = writer.id();
     // The recovery found the end that the writer would set, so closing succeeds.
-    assert_eq!(writer.close().await.unwrap(), Some(EntryId::FIRST));
+    assert_eq!(writer.close_at_last_add_confirmed().await.unwrap(), Some(EntryId::FIRST));
     assert_eq!(client.ledger_metadata(ledger).await.unwrap(), recovered.metadata());
     cluster.stop().await;
 }

@@ -85,7 +85,7 @@ async fn a_consumer_starts_at_its_cursor_and_skips_nothing() {
     append(&log.take_over().await.unwrap(), 2).await;
     let writer = log.take_over().await.unwrap();
     let mut behind = log.consumer("behind", Start::Beginning).await.unwrap();
-    log.trim(2).await.unwrap();
+    log.trim_forced(2).await.unwrap();
     append(&writer, 1).await;
     assert_eq!(log.consumer("new", Start::End).await.unwrap().position(), 3);
     append(&writer, 1).await;

@@ -18,7 +18,7 @@ async fn options_and_properties_stay_until_the_log_is_deleted() {
     append(&log.clone().with_options(all).take_over().await.unwrap(), 1).await;
     append(&log.take_over().await.unwrap(), 1).await;
     assert_eq!(log.options().await.unwrap(), all);
-    log.set_options(LogOptions::default()).await.unwrap();
+    log.set_options(LogOptions::default().with_replication(Replication::DEFAULT)).await.unwrap();
     log.take_over().await.unwrap();
     let segments = log.segments().await.unwrap().into_iter();
     let segments: Vec<_> = segments
@@ -43,6 +43,48 @@ async fn options_and_properties_stay_until_the_log_is_deleted() {
     }
     log.take_over().await.unwrap();
     assert!(matches!(log.set_properties(&mut stale).await, Err(Error::LogDeleted(_))));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn settings_that_are_not_given_stay() {
+    let (cluster, client) = start(3).await;
+    let (log, none) = (client.log("x"), LogOptions::default());
+    let minute = Duration::from_secs(60);
+    let replicated = none.with_replication(Replication::new(3, 3, 3).unwrap());
+    log.clone().with_options(replicated).take_over().await.unwrap();
+    log.clone().with_options(none.with_segment_age(minute)).take_over().await.unwrap();
+    let mut assigned = none;
+    assigned.segment_bytes = 999;
+    let (one, other) =
+        tokio::join!(log.set_options(assigned), log.set_options(none.with_strict_racks(true)));
+    one.and(other).unwrap();
+    let mut stored = log.options().await.unwrap();
+    assert_eq!(
+        stored,
+        replicated.with_segment_age(minute).with_segment_bytes(999).with_strict_racks(true)
+    );
+    // In options that were read, every field counts.
+    stored.strict_racks = false;
+    log.set_options(stored).await.unwrap();
+    assert_eq!(log.options().await.unwrap(), stored);
+
+    let none = Retention::default();
+    assert!(matches!(
+        log.set_retention(none.with_ignored_cursors(false)).await,
+        Err(Error::Invalid(_))
+    ));
+    let archived = none.with_archiver("archiver".parse().unwrap());
+    for (change, expected) in [
+        (archived, archived),
+        (none.with_age(minute), archived.with_age(minute)),
+        (none.without_age().with_bytes(5), archived.with_bytes(5)),
+        (none.without_archiver(), none.with_bytes(5)),
+        (none, none),
+    ] {
+        log.set_retention(change).await.unwrap();
+        assert_eq!(log.retention().await.unwrap(), expected, "{change:?}");
+    }
     cluster.stop().await;
 }
 

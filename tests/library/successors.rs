@@ -1,6 +1,6 @@
-//! What a client finds after the crash of a writer: warnings before a recovery, and the last record.
+//! What a client finds after the crash of a writer: errors before a recovery, and the last record.
 
-use futures::{FutureExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use inkfast::ledger::{CreateOptions, EntryId, LedgerMetadata, LedgerState};
 use inkfast::{Client, Error, Log, Replication};
 use tokio::task::spawn_blocking;
@@ -8,6 +8,10 @@ use tokio::time::{Duration, timeout};
 
 use crate::events::Warnings;
 use crate::{TIMEOUT, append, crashed_writer, positions, start};
+
+fn is_incomplete(error: &Error, advice: &str) -> bool {
+    matches!(error, Error::Incomplete(why) if why.contains(advice)) && error.is_retryable()
+}
 
 async fn last_position(log: &Log) -> Option<u64> {
     log.last().await.unwrap().map(|record| record.position)
@@ -24,32 +28,31 @@ async fn each_call_that_may_miss_confirmed_entries_names_the_recovery() {
     let advice = format!("`recover_ledger` or `inkfast ledger recover {ledger}`");
 
     let reader = client.open_ledger(ledger).await.unwrap();
-    for _ in 0..2 {
-        assert_eq!(reader.read(..).try_collect::<Vec<_>>().await.unwrap().len(), 6);
-        assert_eq!(warnings.take(&advice).len(), 1);
-    }
+    let mut entries = reader.read(..);
+    assert_eq!((&mut entries).take(6).try_collect::<Vec<_>>().await.unwrap().len(), 6);
+    let error = entries.next().await.unwrap().unwrap_err();
+    assert!(is_incomplete(&error, &advice), "{error}");
     assert_eq!(reader.last_add_confirmed().await.unwrap(), Some(EntryId::new(5)));
     assert_eq!(warnings.take(&advice).len(), 1);
+    assert_eq!(reader.read(..EntryId::new(6)).try_collect::<Vec<_>>().await.unwrap().len(), 6);
 
-    let mut known = reader.read(..EntryId::new(6));
-    assert_eq!((&mut known).try_collect::<Vec<_>>().await.unwrap().len(), 6);
-    assert!(!known.may_be_incomplete() && warnings.take(&advice).is_empty());
+    // The stream continues after the recovery.
+    client.recover_ledger(ledger).await.unwrap();
+    let rest: Vec<_> = entries.map_ok(|entry| entry.id().get()).try_collect().await.unwrap();
+    assert_eq!(rest, [6]);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_read_to_a_forced_end_warns() {
-    let warnings = Warnings::start();
+async fn a_read_to_a_forced_end_fails_after_the_entries() {
     let (cluster, client) = start(3).await;
     let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
     for _ in 0..3 {
         writer.append("entry").await.unwrap().await.unwrap();
     }
     let ledger = writer.id();
-    let warned = || warnings.take(&format!("at its end: see `inkfast ledger show {ledger}`")).len();
-    // A client warns only once about a ledger, so each read has its own.
-    let open = async || cluster.client().await.unwrap().open_ledger(ledger).await.unwrap();
-    let tail = open().await.tail(EntryId::FIRST);
+    let reader = client.open_ledger(ledger).await.unwrap();
+    let tail = reader.tail(EntryId::FIRST);
 
     let admin = Client::connect(cluster.admin_config()).await.unwrap();
     let mut known = admin.catalog().ledger(ledger).await.unwrap();
@@ -58,38 +61,40 @@ async fn a_read_to_a_forced_end_warns() {
     admin.catalog().replace(&mut known, version, in_recovery).await.unwrap();
     let remains = admin.examine_remains(ledger).await.unwrap();
     admin.force_end(&remains, "a test".to_owned()).await.unwrap();
-    assert_eq!((tail.try_collect::<Vec<_>>().await.unwrap().len(), warned()), (3, 1));
 
-    let last = EntryId::new(2);
-    assert_eq!(open().await.read(..last).try_collect::<Vec<_>>().await.unwrap().len(), 2);
-    assert_eq!(warned(), 0);
-    assert_eq!(open().await.read(last..=last).try_collect::<Vec<_>>().await.unwrap().len(), 1);
-    assert_eq!(warned(), 1);
-    let beyond = open().await.read(..=last.next()).try_collect::<Vec<_>>().await;
-    assert!(matches!(beyond, Err(Error::BeyondEnd { .. })) && warned() == 1);
-    let mut all = open().await.read(..);
-    assert_eq!((&mut all).try_collect::<Vec<_>>().await.unwrap().len(), 3);
-    assert_eq!((all.may_be_incomplete(), warned()), (false, 1));
+    let end = EntryId::new(3);
+    for entries in [tail, reader.read(..), reader.read(..).allow_incomplete()] {
+        let items: Vec<_> = entries.collect().await;
+        let [Ok(_), Ok(_), Ok(_), Err(Error::EntriesLost { from, to, .. })] = items[..] else {
+            panic!("{items:?}")
+        };
+        assert_eq!(from, end);
+        // A program that skips losses reaches the end.
+        assert!(reader.read(to..).next().await.is_none() && reader.tail(to).next().await.is_none());
+    }
+    assert_eq!(reader.read(..end).try_collect::<Vec<_>>().await.unwrap().len(), 3);
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn each_call_that_may_miss_confirmed_records_names_the_takeover() {
-    let warnings = Warnings::start();
     let (cluster, client) = start(3).await;
     let config = cluster.config();
     spawn_blocking(move || crashed_writer::of_log(config, "orders", 3)).await.unwrap();
     let log = client.log("orders");
-    let warned = || warnings.take("`take_over` or `inkfast log roll orders`").len();
+    let advice = "`take_over` or `inkfast log roll orders`";
 
-    assert_eq!((positions(log.read(..)).await, warned()), (vec![0, 1], 1));
-    assert_eq!((positions(log.read(2..100)).await, warned()), (vec![], 1));
-    assert_eq!((positions(log.read(..2)).await, warned()), (vec![0, 1], 0));
-    assert_eq!((last_position(&log).await, warned()), (Some(1), 1));
-    assert_eq!((log.end().await.unwrap(), warned()), (2, 1));
+    let mut records = log.read(1..100);
+    assert_eq!(records.next().await.unwrap().unwrap().position, 1);
+    let (next, last, end) = tokio::join!(records.next(), log.last(), log.end());
+    for error in [next.unwrap().unwrap_err(), last.unwrap_err(), end.unwrap_err()] {
+        assert!(is_incomplete(&error, advice), "{error}");
+    }
+    assert_eq!(positions(log.read(..2)).await, [0, 1]);
 
     let _successor = log.take_over().await.unwrap();
-    assert_eq!((last_position(&log).await, warned()), (Some(2), 0));
+    assert_eq!(positions(records).await, [2]);
+    assert_eq!(last_position(&log).await, Some(2));
     cluster.stop().await;
 }
 

@@ -59,6 +59,7 @@ class Trial:
             self.machines.append(machine)
         await asyncio.gather(*(machine.waits_for_cluster() for machine in self.machines))
         await self.admin.run("metastore", "init")
+        await self.admin.run("access", "open")
         await self.healthy()
 
     async def healthy(self) -> None:

@@ -1,7 +1,5 @@
 //! Ledgers whose writers have crashed: what reads and operators are told, and `ledger recover --abandoned`.
 
-use std::fs;
-
 use inkfast::ledger::CreateOptions;
 use inkfast::{Config, Replication};
 use serde_json::{Value, json};
@@ -12,6 +10,13 @@ use crate::monitoring::{get, restart_with_http, value};
 
 fn config(cluster: &Cluster) -> Config {
     Config::from_file(cluster.home().join("client.toml")).unwrap()
+}
+
+/// Returns the report of a command that fails.
+fn failing_json(cli: &Cli, args: &[&str]) -> Value {
+    let outcome = cli.run(&[args, &["-o", "json"]].concat());
+    assert_eq!(outcome.status, Some(1), "{outcome}");
+    serde_json::from_slice(&outcome.stdout).unwrap()
 }
 
 fn run_json(cli: &Cli, args: &[&str]) -> Value {
@@ -46,11 +51,12 @@ fn reads_keep_their_results_and_warn_until_the_recovery() {
 
     for (read, advice) in reads {
         let outcome = cli.run(read);
-        assert!(
-            outcome.stderr.starts_with("warning:") && outcome.stderr.contains(advice),
-            "{outcome}"
+        assert_eq!(outcome.stdout, lines(0..2));
+        assert!(outcome.expect_failure(1).contains(advice));
+        assert_eq!(
+            cli.run(&[read, &["--allow-incomplete"]].concat()).expect_success(),
+            lines(0..2)
         );
-        assert_eq!(outcome.expect_success(), lines(0..2));
     }
     for (show, (_, advice)) in shows.iter().zip(reads) {
         assert_eq!(run_json(cli, show)["may_be_incomplete"], true);
@@ -94,8 +100,8 @@ fn only_abandoned_ledgers_of_the_namespace_are_recovered() {
             .contains("3 open ledgers without a writer: run `inkfast ledger recover --abandoned`"),
         "{all}"
     );
-    assert_eq!(all.expect_success(), b"0 ledgers closed\n");
-    let all = run_json(cli, &["ledger", "recover", "--all"]);
+    assert_eq!((all.status, &all.stdout[..]), (Some(1), &b"0 ledgers closed\n"[..]));
+    let all = failing_json(cli, &["ledger", "recover", "--all"]);
     assert_eq!(all["left_open"], json!({"connected": 1, "none": 3, "unknown": 0}));
 
     let recover = ["ledger", "recover", "--abandoned", "--namespace", "wal"];
@@ -167,7 +173,7 @@ fn a_silent_bookie_is_no_evidence_and_a_writer_that_returns_is_spared() {
     wait_for_writers(&cluster.cli, &json!(["none"]));
 
     cluster.bookies[0].process().signal(Signal::Stop);
-    let unsure = run_json(&cluster.cli, &["ledger", "recover", "--abandoned"]);
+    let unsure = failing_json(&cluster.cli, &["ledger", "recover", "--abandoned"]);
     cluster.bookies[0].process().signal(Signal::Continue);
     assert_eq!(json!([unsure["closed"], unsure["left_open"]["unknown"]]), json!([0, 1]));
 
@@ -250,7 +256,7 @@ fn a_failed_recovery_leaves_an_abandoned_ledger() {
 }
 
 #[test]
-fn a_bookie_that_an_open_ledger_needs_is_protected_at_a_terminal() {
+fn a_bookie_that_an_open_ledger_needs_is_protected() {
     let mut cluster = Cluster::start(4);
     let writer =
         cluster.cli.writer(&["--ensemble", "4", "--write-quorum", "2", "--ack-quorum", "2"]);
@@ -258,20 +264,29 @@ fn a_bookie_that_an_open_ledger_needs_is_protected_at_a_terminal() {
     let harm = format!("(ledger {}) would have no ack quorum", writer.ledger);
     let read_only = ["bookie", "read-only", &bookie, "on"];
     for args in [&read_only[..], &["bookie", "drain", &bookie]] {
-        let (status, printed) = cluster.cli.run_at_terminal(args);
-        assert!(status == Some(1) && printed.contains(&harm), "{printed}");
+        assert!(cluster.cli.run(args).expect_failure(1).contains(&harm));
     }
 
     // A bookie that is only slow is protected too.
-    let config = fs::read_to_string(cluster.home().join("client.toml")).unwrap();
-    let guarded = cluster.home().join("guarded.toml");
-    fs::write(&guarded, format!("guard_scripts = true\n{config}")).unwrap();
     cluster.bookies[0].process().signal(Signal::Stop);
-    let mut command = Cli::new(cluster.home(), guarded).start(&read_only);
+    let mut command = cluster.cli.start(&read_only);
     command.wait_for_log("is registered, but does not respond");
     cluster.bookies[0].process().signal(Signal::Continue);
     assert!(command.wait().expect_failure(1).contains(&harm));
+}
 
-    let scripted = cluster.cli.run(&read_only);
-    assert!(scripted.status == Some(0) && scripted.stderr.contains(&harm), "{scripted}");
+#[test]
+fn a_recovery_that_waits_names_the_bookies_that_do_not_respond() {
+    let mut cluster = Cluster::start(3);
+    let ledger = cluster.cli.write(&["--leave-open"], "entry\n");
+    cluster.bookies[..2].iter_mut().for_each(Daemon::kill);
+
+    let mut recovery = cluster.cli.start(&["ledger", "recover", &ledger]);
+    recovery.wait_for_log("these bookies do not respond");
+    cluster.bookies[0].restart();
+    let outcome = recovery.wait();
+    cluster.bookies[..2].iter().for_each(|bookie| bookie.assert_named_in(&outcome.stderr));
+    outcome.expect_success();
+    let entries = cluster.cli.run(&["ledger", "read", &ledger, "-o", "json"]).expect_success();
+    assert_eq!(serde_json::from_slice::<Value>(&entries).unwrap()["text"], "entry\n");
 }

@@ -10,6 +10,7 @@ use crate::harness::{Cli, Cluster, Library, Process, Signal, lines, write_config
 pub(crate) fn client(cluster: &Cluster, name: &str) -> Cli {
     let create = ["certs", "create", "--dir", "certs", "--name", name];
     Process::start(cluster.home(), None, &create).wait().expect_success();
+    assert!(!cluster.home().join(format!("certs/admin-{name}.key")).exists());
     let file = format!("{name}.toml");
     let config = write_config(cluster.home(), &file, &[cluster.metastore.address], "certs");
     let text = std::fs::read_to_string(&config).unwrap();
@@ -182,7 +183,14 @@ fn a_grant_says_what_it_removes_and_the_advice_keeps_it() {
         let warning = outcome.stderr.clone();
         (String::from_utf8(outcome.expect_success()).unwrap(), warning)
     };
-    assert_eq!(grant(&["orders", "--read"]).1, "");
+    assert!(grant(&["orders", "--read"]).1.contains("no effect yet: access is allowed by default"));
+    let is_open = || {
+        let status = cluster.cli.run(&["status"]).stdout;
+        String::from_utf8(status).unwrap().contains("access    open")
+    };
+    assert!(is_open());
+    cluster.cli.run(&["access", "close", "--force"]).expect_success();
+    assert!(!is_open());
     assert_eq!(
         grant(&["orders", "--write"]),
         ("client shop may write log orders\n".into(), String::new())
@@ -257,7 +265,7 @@ fn the_command_is_the_admin_only_where_the_client_is_restricted() {
 }
 
 #[test]
-fn the_list_of_a_namespace_warns_once_its_grant_is_revoked() {
+fn the_list_of_a_namespace_fails_once_its_grant_is_revoked() {
     let cluster = Cluster::start(3);
     let admin = |args: &[&str]| cluster.cli.run(&[&["access"], args].concat()).expect_success();
     let shop = client(&cluster, "shop");
@@ -269,12 +277,7 @@ fn the_list_of_a_namespace_warns_once_its_grant_is_revoked() {
     assert_eq!(list().stderr, "");
 
     admin(&["revoke", "shop", "billing", "--namespace"]);
-    let denied = list();
-    assert!(
-        denied.stderr.contains("are omitted: ") && denied.stderr.contains("may not read"),
-        "{denied}"
-    );
-    assert_eq!(denied.expect_success(), b"[\n]\n");
+    assert!(list().expect_failure(1).contains("may not read"));
     shop.run(&["ledger", "recover", "--abandoned", "--namespace", "billing"]).expect_failure(1);
     let mut writer = write(&shop, "billing");
     writer.end_input();

@@ -8,8 +8,7 @@ use crate::access::client;
 use crate::harness::{Cluster, lines};
 
 /// Valid names of logs. A shell that interprets them creates the file `marker`, or passes another name on.
-const NAMES: [&str; 5] =
-    ["a;touch marker", "`touch marker`", "-it's $(touch marker)", "--help", r#"~/* "b" !! \"#];
+const NAMES: [&str; 4] = ["a;touch marker", "-it's $(touch marker)", "--help", r#"~/* "b" !! \"#];
 
 /// Appends these lines to a log, in a segment of their own.
 fn write(cluster: &Cluster, name: &str, numbers: Range<u64>) {

@@ -123,7 +123,11 @@ fn retention_waits_for_the_archiver_and_status_says_so() {
         json!([{"log": "orders", "archived_before": 300, "lag": 7, "unarchived_records": 7}]);
     assert_eq!(json(&cluster, "status")["archived_logs"], behind);
     assert_eq!(json(&cluster, "log stats --interval 1s")[0]["archive_lag"], 7);
-    assert_notes(&cluster, "log retain orders --age 1d", "no longer waits for the archiver");
+    assert_notes(
+        &cluster,
+        "log retain orders --age 1d --no-bytes --no-ignore-cursors --no-archiver --yes",
+        "no longer waits for the archiver",
+    );
     assert_notes(&cluster, "log retain orders --age 2d", "from position 300 on are kept until");
     assert_notes(&cluster, "log delete orders --yes", "7 are not archived");
 }
@@ -180,7 +184,7 @@ fn a_corrupt_or_missing_object_is_an_error_and_never_a_silent_hole() {
     let warning = "only positions 0 to 99; for the newest records, press Ctrl-C, delete log old, and \
         repeat the command with --from 110";
     assert_fails(&cluster, "archive restore ./bucket orders --as old", warning);
-    run(&cluster, "log trim orders --before 200").expect_success();
+    run(&cluster, "log trim orders --before 200 --force").expect_success();
     assert_fails(
         &cluster,
         "log read orders --from 0 --archive ./bucket",
@@ -193,9 +197,15 @@ fn a_manual_trim_leaves_a_hole_and_a_later_log_has_its_own_folder() {
     let (cluster, _) = archived();
     write(&cluster, 300..400);
     write(&cluster, 400..500);
-    assert_notes(&cluster, "log trim orders --before 400", "100 trimmed records were not archived");
+    assert_notes(
+        &cluster,
+        "log trim orders --before 400 --force",
+        "100 trimmed records were not archived",
+    );
     let skipped = json!([{"log": "orders", "from": 300, "to": 400}]);
-    assert_eq!(json(&cluster, "archive copy ./bucket orders")["skipped"], skipped);
+    let copied = run(&cluster, "archive copy ./bucket orders -o json");
+    assert_eq!(serde_json::from_slice::<Value>(&copied.stdout).unwrap()["skipped"], skipped);
+    assert!(copied.expect_failure(1).contains("no longer has the positions from 300"));
 
     assert_fails(&cluster, "archive restore ./bucket orders", "log orders exists");
     assert_notes(&cluster, "log delete orders --yes", "logs/orders/");
@@ -220,8 +230,12 @@ fn a_trim_of_consumed_records_waits_for_the_archiver_and_for_cursors() {
     let trim = "log trim orders --before 200";
     let policy = json(&cluster, "log retain orders --archived-by client");
     assert_eq!(policy["retention"]["archived_by"], "client");
-    assert_notes(&cluster, &format!("{trim} --dry-run"), "200 of these records are not archived");
-    assert_notes(&cluster, &format!("{trim} --consumed"), "has not begun to copy the log");
+    assert_notes(
+        &cluster,
+        &format!("{trim} --force --dry-run"),
+        "200 of these records are not archived",
+    );
+    assert_notes(&cluster, trim, "has not begun to copy the log");
     assert_eq!(first(), 0);
 
     run(&cluster, "archive init ./bucket").expect_success();
@@ -294,7 +308,11 @@ fn a_log_that_fails_does_not_stop_the_others() {
     run(&cluster, &format!("log cursors orders --delete {cursor}")).expect_success();
     run(&cluster, &forge).expect_success();
     run(&cluster, "log retain orders --age 1d --archived-by client").expect_success();
-    assert_notes(&cluster, "log trim orders --before 100", "100 trimmed records were not archived");
+    assert_notes(
+        &cluster,
+        "log trim orders --before 100 --force",
+        "100 trimmed records were not archived",
+    );
     assert_fails(&cluster, "archive copy ./bucket *", "belongs to the client 'reader'");
     assert_eq!(json(&cluster, "archive list ./bucket")[1]["log"], long);
 }

@@ -28,7 +28,6 @@ fn machines_are_added_renewed_and_removed_and_own_settings_stay() {
     assert_eq!(files_in(&home.join("machines/n4")), of_bookie);
     let of_member = format!("{of_bookie} metastore.key metastore.pem metastore.toml");
     assert_eq!(files_in(&home.join("machines/n1")), of_member);
-    assert!(read("client.toml").contains("guard_scripts = true"));
 
     let own = "# The disk is slow.\nbuffered_io = true\n";
     fs::write(home.join("machines/n1/bookie.toml"), read("machines/n1/bookie.toml") + own).unwrap();

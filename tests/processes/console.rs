@@ -39,7 +39,8 @@ fn the_console_shows_the_cluster_and_names_as_text() {
         return;
     }
     let home = TempDir::new().unwrap();
-    let mut cluster = Process::start(home.path(), None, &["start", "cluster", "--dir", "data"]);
+    let mut cluster =
+        Process::start(home.path(), None, &["start", "cluster", "--dir", "data", "--http-records"]);
     cluster.wait_for_line("ready");
     let http = address_in(&cluster.log());
     let cli = Cli::new(home.path(), home.path().join("data/client.toml"));

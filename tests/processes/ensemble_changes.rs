@@ -1,10 +1,9 @@
 //! Ensemble changes: a writer replaces failed bookies and continues.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::harness::{
-    Cluster, LedgerLoad, LedgerTail, STRIPED, Signal, UNSTRIPED, assert_keeps_confirmed,
-    is_long_run, wait_until,
+    Cluster, LedgerLoad, LedgerTail, STRIPED, Signal, UNSTRIPED, is_long_run, wait_until,
 };
 
 /// A silent bookie counts as hung after 3 s, and the ensemble change may take as long. Checked only

@@ -56,8 +56,8 @@ fn no_count_of_records_includes_a_gap() {
     let before_health = status.lines().nth_back(1).unwrap();
     assert!(before_health.starts_with("archive   2 logs, "), "{status}");
     assert!(before_health.contains(" pass"), "{status}");
-    assert_prints(&cluster, "log read orders --last 15", 95..110);
-    assert_notes(
+    assert_prints(&cluster, "log read orders --last 15 --allow-incomplete", 95..110);
+    assert_fails(
         &cluster,
         "log read orders --last 15",
         "may have lost records starting at position 100",
@@ -65,7 +65,7 @@ fn no_count_of_records_includes_a_gap() {
     run(&cluster, "log roll orders").expect_success();
     assert_notes(
         &cluster,
-        &format!("log trim orders --before {} --dry-run", GAP + 110),
+        &format!("log trim orders --before {} --force --dry-run", GAP + 110),
         "10 of these records",
     );
     assert_notes(&cluster, "log delete orders --yes", "110 records, of which 10 are not archived");
@@ -125,8 +125,8 @@ fn settings_are_changed_by_pattern_and_found_in_a_backup() {
     assert_eq!(ages(), json!([null, null, null]));
     run(&cluster, "log retain --matching orders-* --age 7d --archived-by archiver")
         .expect_success();
-    assert_fails(&cluster, "log retain --matching * --age 1d", "not confirmed");
-    assert_fails(&cluster, "log retain --matching * --age 1d --archived-by other", "not confirmed");
+    assert_fails(&cluster, "log retain --matching * --age 1d --no-archiver", "pass --yes");
+    assert_fails(&cluster, "log retain --matching * --age 1d --archived-by other", "pass --yes");
     assert_eq!(ages(), json!([week, week, null]));
     let too_large = format!("log options refunds --dry-run --property a={}", "x".repeat(17_000));
     assert_fails(&cluster, &too_large, "exceed the limit");

@@ -30,19 +30,23 @@ fn options_and_withdrawals_that_block_a_takeover_are_reported() {
     let needed = cluster.add_bookie_in(Some("c"));
     write(&cluster, "orders", &[]).expect_success();
     let address = cluster.bookies[needed].address.to_string();
-    let outcome = cluster.cli.run(&["bookie", "read-only", &address, "on"]);
-    assert!(outcome.stderr.contains("1 log (orders) could not be taken over"), "{outcome}");
-    outcome.expect_success();
+    let read_only = ["bookie", "read-only", &address, "on", "--force"];
+    let refusal = cluster.cli.run(&read_only[..4]).expect_failure(1);
+    assert!(refusal.contains("1 log (orders) could not be taken over"), "{refusal}");
+    cluster.cli.run(&read_only).expect_success();
     let error = cluster.cli.run(&["status"]).expect_failure(1);
     assert!(
         error.contains(&format!("bookie {address} is read-only, so 1 log (orders)")),
         "{error}"
     );
 
-    let five = ["log", "options", "orders", "--ensemble", "5", "--write-quorum", "5"];
-    assert!(!cluster.cli.run(&five).stderr.contains("falls"));
-    let outcome = cluster.cli.run(&["log", "options", "orders", "--ack-quorum", "3"]);
-    assert!(outcome.stderr.contains("the replication falls from"), "{outcome}");
+    let replication = |numbers: &[&str]| {
+        let options = json(&cluster, &[&["log", "options", "orders"], numbers].concat());
+        ["ensemble", "write_quorum", "ack_quorum"].map(|name| options[name].clone())
+    };
+    assert_eq!(replication(&["--write-quorum", "5"]), [5, 5, 2]);
+    assert_eq!(replication(&["--ack-quorum", "3"]), [5, 5, 3]);
+    assert_eq!(replication(&["--ensemble", "2"]), [2, 2, 2]);
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn the_gate_continues_with_the_steps_that_have_not_passed() {
     let repository = Repository::new();
     assert_eq!(repository.run_gate("docs seeds", 1), ["docs", "seeds"]);
     repository.write("target/failing", "quick\nrandom-seeds\n");
-    assert_eq!(repository.run_gate("", 1).len(), 19);
+    assert_eq!(repository.run_gate("", 1).len(), 18);
     repository.write("target/failing", "");
     assert!(repository.run_gate("--status", 1).is_empty());
     assert_eq!(repository.run_gate("", 0), ["quick", "random-seeds"]);
@@ -129,7 +129,7 @@ fn the_seeds_that_have_passed_count_until_the_protocol_or_the_version_changes() 
 #[test]
 fn a_late_fix_repeats_the_quick_tier_and_the_steps_and_mutants_of_its_area() {
     let repository = Repository::new();
-    assert_eq!(repository.run_gate("", 0).len(), 21);
+    assert_eq!(repository.run_gate("", 0).len(), 20);
 
     repository.commit("README.md", "a correction");
     assert_eq!(repository.run_gate("", 0), ["quick"]);
@@ -142,14 +142,14 @@ fn a_late_fix_repeats_the_quick_tier_and_the_steps_and_mutants_of_its_area() {
     assert_eq!(repository.run_gate("", 0), repeated);
 
     repository.commit("Cargo.toml", "version = \"1.0.1\"\n");
-    assert_eq!(repository.run_gate("", 0).len(), 21);
+    assert_eq!(repository.run_gate("", 0).len(), 20);
 }
 
 #[test]
 fn a_complete_run_of_the_mutants_leaves_only_the_survivors_and_the_changed_ones() {
     let repository = Repository::new();
     repository.write("target/report", "store  3 s  SURVIVES\n");
-    assert_eq!(repository.run_gate("", 1).len(), 21);
+    assert_eq!(repository.run_gate("", 1).len(), 20);
 
     // The previous run has ended before its summary, so none of its results counts.
     repository.write("target/report", "store  3 s  SURVIVES\n1 of 2 mutants are caught\n");
@@ -171,7 +171,7 @@ fn a_complete_run_of_the_mutants_leaves_only_the_survivors_and_the_changed_ones(
 fn a_survivor_whose_patch_is_deleted_does_not_remain() {
     let repository = Repository::new();
     repository.write("target/report", "store  3 s  SURVIVES\n1 of 2 mutants are caught\n");
-    assert_eq!(repository.run_gate("", 1).len(), 21);
+    assert_eq!(repository.run_gate("", 1).len(), 20);
 
     assert!(repository.shell("git rm tests/mutants/store.patch").status.success());
     repository.commit("README.md", "one mutant fewer");

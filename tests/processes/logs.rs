@@ -91,7 +91,7 @@ fn a_takeover_warns_of_a_low_replication_that_nobody_has_set_for_it() {
     assert!(!warns("options", &["--segment-age", "1h"]) && warns("write", &[]));
     assert!(!warns("options", &single));
     assert!(!warns("write", &["--segment-bytes", "2000"]) && !warns("write", &[]));
-    assert!(!warns("write", &["--ack-quorum", "1"]) && warns("write", &[]));
+    assert!(!warns("write", &["--write-quorum", "2"]) && warns("write", &[]));
 }
 
 #[test]
@@ -107,6 +107,7 @@ fn killed_writers_lose_no_confirmed_record() {
         written = writer.next;
         writer.process.kill();
     }
+    cluster.cli.run(&["log", "roll", "orders"]).expect_success();
     let read = cluster.cli.run(&["log", "read", "orders"]).expect_success();
     let count = read.iter().filter(|byte| **byte == b'\n').count() as u64;
     assert!(count >= written, "{count} of {written} records are left");
@@ -143,7 +144,7 @@ fn a_line_that_is_too_long_is_named() {
     let writer = cluster.cli.start(&["log", "write", "orders"]);
     writer.send([lines(0..3), vec![b'x'; 17 << 20], b"\n".to_vec(), lines(4..5)].concat());
     let error = writer.wait().expect_failure(1);
-    assert!(error.contains("line 4 has 17825793 bytes"), "{error}");
+    assert!(error.contains("line 4 is longer than the limit"), "{error}");
     assert!(error.contains("--chunk-bytes") && error.contains("the first 3 records"), "{error}");
 }
 

@@ -28,27 +28,15 @@ fn idle_writers_resume_on_replaced_disks_as_often_as_needed() {
 }
 
 #[test]
-fn scripts_take_one_of_three_bookies_out_of_service_with_a_warning() {
+fn one_of_three_bookies_is_decommissioned_without_force_once_it_is_down() {
     let mut cluster = Cluster::start_with_short_leases(3);
     let id = cluster.bookies[0].id.clone().unwrap();
-    let run = |cluster: &Cluster, args: &[&str]| cluster.cli.run(&[&["bookie"], args].concat());
-    for (command, undo) in [
-        (&["read-only", &id, "on"][..], &["read-only", &id, "off"][..]),
-        (&["drain", &id], &["stop-drain", &id]),
-    ] {
-        let outcome = run(&cluster, command);
-        assert!(outcome.stderr.contains("new logs could not be created"), "{outcome}");
-        assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
-        outcome.expect_success();
-        run(&cluster, undo).expect_success();
-    }
     cluster.bookies[0].kill();
     wait_until("the registration has expired", || {
-        String::from_utf8(run(&cluster, &["show", &id]).expect_success())
-            .unwrap()
-            .contains(", down")
+        let shown = cluster.cli.run(&["bookie", "show", &id]).expect_success();
+        String::from_utf8(shown).unwrap().contains(", down")
     });
-    run(&cluster, &["decommission", &id]).expect_success();
+    cluster.cli.run(&["bookie", "decommission", &id]).expect_success();
 }
 
 #[test]
@@ -80,7 +68,7 @@ fn a_drain_that_worsens_the_spread_is_refused_only_if_it_violates_a_stored_rule(
     let strict = cluster.cli.write(&["--strict-racks"], lines(0..10));
     let (status, screen) = at_terminal(&cluster, &["drain", id]);
     assert!(status == Some(1) && screen.contains("placement rule of 1 ledger"), "{screen}");
-    cluster.cli.run(&["ledger", "delete", &strict]).expect_success();
+    cluster.cli.run(&["ledger", "delete", &strict, "--yes"]).expect_success();
     let (status, screen) = at_terminal(&cluster, &["drain", id]);
     assert!(status == Some(0) && screen.contains("would worsen the spread"), "{screen}");
 }

@@ -207,7 +207,7 @@ fn a_rack_is_lost_during_a_rebalance_and_replaced() {
     let mut random = Random::new(seed());
     let mut cluster = Cluster::start(0);
     (0..=random.below(2)).for_each(|_| grow(&mut cluster));
-    cluster.cli.run(&["bookie", "repairs", "--delay", "1", "--rate", "1"]).expect_success();
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1s", "--rate", "1"]).expect_success();
     let write = |cluster: &Cluster, log, numbers| {
         let options = ["--survive-rack-loss", "--segment-bytes", "50000", "--confirmations"];
         let writer = cluster.cli.start(&[&["log", "write", log], &options[..]].concat());
@@ -257,7 +257,7 @@ fn a_rack_is_lost_during_a_rebalance_and_replaced() {
 fn the_last_bookie_of_a_lost_rack_is_kept_for_takeovers() {
     let mut cluster = Cluster::start_in_racks(&["a", "b", "a"].map(Some));
     let lost = cluster.add_bookie_with(&["--rack", "c", "--lease", "3s"]);
-    cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1s"]).expect_success();
     cluster.cli.run(&["log", "write", "orders", "--survive-rack-loss"]).expect_success();
     cluster.bookies[lost].kill();
     wait_until("the ledger is repaired", || misplaced(&cluster) == 1);

@@ -60,7 +60,7 @@ fn a_read_and_a_tail_start_with_the_last_entries() {
 }
 
 #[test]
-fn the_last_entries_skip_lost_ones_with_a_warning() {
+fn the_last_entries_skip_lost_ones_and_name_them() {
     let cluster = Cluster::start(3);
     let ledger = cluster.cli.write(&[], lines(0..10));
     Runtime::new().unwrap().block_on(async {
@@ -79,8 +79,8 @@ fn the_last_entries_skip_lost_ones_with_a_warning() {
 
     for command in ["read", "tail"] {
         let outcome = cluster.cli.run(&["ledger", command, &ledger, "--last", "3"]);
-        assert_eq!(outcome.stderr.matches("warning: ").count(), 2, "{outcome}");
-        assert_eq!(outcome.expect_success(), [lines(4..6), lines(8..9)].concat());
+        assert_eq!(outcome.stdout, [lines(4..6), lines(8..9)].concat());
+        assert_eq!(outcome.expect_failure(1).matches("cannot be read").count(), 2);
     }
 }
 

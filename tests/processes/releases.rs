@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use inkfast::ledger::LedgerId;
+use inkfast::ledger::{EntryId, LedgerId};
 use inkfast::{Bytes, Client};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -82,7 +82,8 @@ async fn assert_readable(client: &Client, files: &Path, ledgers: &Value) {
         let id = LedgerId::new(ledger["ledger"].as_u64().unwrap()).unwrap();
         // This returns the reader of a closed ledger, too.
         let reader = client.recover_ledger(id).await.unwrap();
-        let mut entries = reader.read(..);
+        // A read without an end would fail after the entries of a force-closed ledger.
+        let mut entries = reader.read(..EntryId::new(reader.metadata().entry_count().unwrap()));
         let mut read = Vec::new();
         while let Some(entry) = entries.next().await {
             read.extend(entry.unwrap().payload());

@@ -20,7 +20,7 @@ const STRIPED_OVER_FOUR: &[&str] = &["--ensemble", "4", "--write-quorum", "3", "
 #[ignore = "slow"]
 fn the_ledgers_of_a_lost_bookie_are_repaired() {
     let mut cluster = start_to_lose(3, 7);
-    cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1s"]).expect_success();
     let mut ledgers: Vec<(String, Vec<u8>)> = (0..30)
         .map(|number| {
             let replication = if number % 2 == 0 { UNSTRIPED } else { STRIPED_OVER_FOUR };
@@ -65,7 +65,7 @@ fn the_ledgers_of_a_lost_bookie_are_repaired() {
 fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     let count = if is_long_run() { 2000 } else { 400 };
     let mut cluster = start_to_lose(2, 5);
-    cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1s"]).expect_success();
     let library = Library::new(cluster.home().join("certs"), vec![cluster.metastore.address]);
     let client = library.client();
     let write = |number: usize| write_numbered(client.clone(), number);
@@ -155,7 +155,7 @@ async fn write_numbered(client: Client, number: usize) -> (LedgerId, usize) {
 #[test]
 fn a_ledger_without_enough_copies_can_be_closed_by_force() {
     let mut cluster = Cluster::start_with_short_leases(3);
-    cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1s"]).expect_success();
     let two_copies = ["--ensemble", "3", "--write-quorum", "2", "--ack-quorum", "2"];
     let args = [&["--leave-open"], &two_copies[..]].concat();
     let ledger = cluster.cli.write(&args, lines(0..100));
@@ -202,8 +202,8 @@ fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
     let status = cluster.cli.run(&["status"]).expect_failure(1);
     assert!(status.contains(&format!("entries 0 to 99 of ledger {ledger}")), "{status}");
     let shown = cluster.cli.run(&recover[..4]);
-    assert!(shown.status == Some(0) && shown.stderr.contains("entries 0 to 99"), "{shown}");
-    assert!(shown.stderr.contains("a preview") && !shown.stderr.contains("ordinary"), "{shown}");
+    assert!(shown.status == Some(1) && shown.stderr.contains("entries 0 to 99"), "{shown}");
+    assert!(shown.stderr.contains("pass --yes") && !shown.stderr.contains("ordinary"), "{shown}");
     assert!(!cluster.cli.show(&ledger).contains("100 of the entries"));
     cluster.cli.run(&recover).expect_success();
     assert!(cluster.cli.show(&ledger).contains("100 of the entries 0 to 99"));
@@ -277,8 +277,7 @@ fn operators_see_and_steer_bookies() {
     };
     assert_eq!(list("open"), [open.as_str()]);
     assert_eq!(list("under-replicated"), [""; 0]);
-    // Without a terminal, it asks no question.
-    cluster.cli.run(&["ledger", "delete", &closed]).expect_success();
+    cluster.cli.run(&["ledger", "delete", &closed, "--yes"]).expect_success();
     cluster.cli.run(&["ledger", "show", &closed]).expect_failure(1);
 
     let address = cluster.bookies[0].address.to_string();

@@ -45,7 +45,7 @@ fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
     let cluster = Cluster::start(3);
     write(&cluster, "orders", 4);
     assert!(notes(&cluster, &["cursors", "orders", "--set", "billing", "150"]).contains("created"));
-    let set = json(&cluster, &["retain", "orders", "--bytes", "1B"]);
+    let set = json(&cluster, &["retain", "orders", "--bytes", "1B", "--yes"]);
     assert_eq!((&set["expired_records"], &set["first"]), (&json!(100), &json!(100)), "{set}");
     wait_for_first(&cluster, "orders", 100);
     for args in [&["show", "orders"][..], &["list"], &["retain", "orders"]] {
@@ -56,7 +56,7 @@ fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
     let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "records_behind": 250, "owner": "client", "holds_retention": true});
     assert_eq!(json(&cluster, &["cursors", "orders"]), json!([cursor]));
 
-    let trimmed = notes(&cluster, &["trim", "orders", "--before", "200"]);
+    let trimmed = notes(&cluster, &["trim", "orders", "--before", "200", "--force"]);
     assert!(trimmed.contains("past the cursor \"billing\" at 150"), "{trimmed}");
     let missing = log(&cluster, &["cursors", "orders", "--delete", "biling"]).expect_failure(1);
     assert!(missing.contains("has no cursor \"biling\""), "{missing}");
@@ -66,20 +66,25 @@ fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
 }
 
 #[test]
-fn retain_warns_of_bare_numbers_and_of_the_limits_that_it_removes() {
+fn retain_refuses_bare_numbers_and_keeps_the_limits_that_are_not_given() {
     let cluster = Cluster::start(3);
     write(&cluster, "orders", 1);
     assert_eq!(notes(&cluster, &["retain", "orders", "--age", "2w"]), "");
-    let warnings = notes(&cluster, &["retain", "orders", "--bytes", "1000000000"]);
-    assert!(
-        warnings.contains("means 1000000000 bytes") && warnings.contains("--age 14d"),
-        "{warnings}"
+    for (option, number, example) in
+        [("--bytes", "7", "7GiB"), ("--age", "7", "7d"), ("--age", "0", "0s")]
+    {
+        assert!(
+            log(&cluster, &["retain", "orders", option, number])
+                .expect_failure(2)
+                .contains(example)
+        );
+    }
+    let both = json(&cluster, &["retain", "orders", "--bytes", "1GB"]);
+    assert_eq!(
+        [&both["retention"]["age_ms"], &both["retention"]["bytes"]],
+        [1_209_600_000, 1_000_000_000]
     );
-    let warnings = notes(&cluster, &["retain", "orders", "--age", "86400"]);
-    assert!(
-        warnings.contains("means 86400 seconds") && warnings.contains("--bytes 1GB"),
-        "{warnings}"
-    );
+    assert_eq!(notes(&cluster, &["retain", "orders", "--age", "1d", "--no-bytes"]), "");
     let policy = json!({"age_ms": 86_400_000, "bytes": null, "ignores_cursors": false, "held_by": null, "paused": false});
     assert_eq!(json(&cluster, &["show", "orders"])["retention"], policy);
     assert_eq!(json(&cluster, &["retain", "orders", "--forever"])["retention"], Value::Null);
@@ -110,9 +115,9 @@ fn trim_warns_if_it_is_meant_to_keep_no_record() {
     let understood = trim("1d");
     assert!(understood.starts_with("--before means "), "{understood}");
     assert_eq!(understood.lines().count(), 1, "{understood}");
-    assert!(trim("99999999").contains("deletes all its records except those of its last segment"));
+    assert!(trim("99999999").contains("covers all its records except those of its last segment"));
     log(&cluster, &["write", "orders"]).expect_success();
-    assert!(trim("0s").contains("ends before position 300, so this deletes all its records\n"));
+    assert!(trim("0s").contains("ends before position 300, so --before covers all its records\n"));
 }
 
 #[test]

@@ -87,33 +87,19 @@ fn a_unit_tells_systemd_what_it_waits_for() {
 
 #[test]
 fn no_server_advertises_a_wildcard_address() {
-    let mut cluster = Cluster::start(0);
+    let cluster = Cluster::start(0);
     let metastore = cluster.metastore.address.to_string();
     // The daemons refuse before they open a socket.
-    for daemon in [&["bookie", "--metastore", &metastore][..], &["metastore", "--join", &metastore]]
-    {
+    for daemon in [
+        &["bookie", "--metastore", &metastore][..],
+        &["metastore", "--join", &metastore],
+        &["metastore"],
+    ] {
         let args =
             [daemon, &["--dir", "new", "--certs", "certs", "--advertise", "0.0.0.0:7000"]].concat();
         let error = run_server(cluster.home(), &args, "0.0.0.0:0").wait().expect_failure(1);
         assert!(error.contains("--advertise"), "{error}");
     }
-
-    cluster.add_bookie_with(&["--advertise", "0.0.0.0:7001"]);
-    let listed = String::from_utf8(cluster.cli.run(&["bookie", "list"]).expect_success()).unwrap();
-    assert!(listed.contains(&cluster.bookies[0].address.to_string()), "{listed}");
-    assert!(!listed.contains("0.0.0.0"), "{listed}");
-}
-
-#[test]
-fn a_member_that_is_told_to_advertise_a_wildcard_address_writes_its_backups() {
-    let mut cluster = Cluster::start(0);
-    let dir = cluster.home().join("backups");
-    fs::create_dir(&dir).unwrap();
-    cluster.metastore.restart_with(&["--advertise", "0.0.0.0:7000", "--backup-dir", "backups"]);
-    wait_until("there is a backup", || {
-        let mut files = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
-        files.any(|file| file.extension().is_some_and(|extension| extension == "backup"))
-    });
 }
 
 #[test]

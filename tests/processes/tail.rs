@@ -1,10 +1,6 @@
 //! `inkfast ledger tail` prints entries as soon as they are confirmed, to the end of the ledger.
 
-use std::time::Duration;
-
-use crate::harness::{
-    Cluster, LedgerLoad, LedgerTail, Signal, UNSTRIPED, assert_keeps_confirmed, lines,
-};
+use crate::harness::{Cluster, LedgerLoad, LedgerTail, Signal, UNSTRIPED, lines};
 
 #[test]
 fn the_tail_of_a_closed_ledger_ends_at_its_last_entry() {

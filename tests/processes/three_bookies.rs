@@ -50,7 +50,7 @@ fn a_log_is_taken_over_and_rolled_without_one_of_three_bookies() {
 #[ignore = "slow"]
 fn a_writer_that_has_not_appended_yet_is_not_fenced_by_repairs() {
     let mut cluster = Cluster::start_with_short_leases(3);
-    cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1s"]).expect_success();
     let abandon = || cluster.cli.write(&["--leave-open"], lines(0..10));
     let before = abandon();
     let mut complete = cluster.cli.writer(&[]);

@@ -146,7 +146,7 @@ impl Runner {
         let found = assessment.finish();
         let flags = [
             (found.is_needed_for_its_rack, "needed for its rack"),
-            (found.violates_strict_rule, "violates a strict rule"),
+            (found.violates_rule, "violates a rule"),
         ];
         let flags =
             flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text.to_owned());

@@ -29,8 +29,6 @@ pub struct Withdrawal {
     pub misplaced: Option<String>,
     /// Whether one of them would violate a rule that is stored with it.
     pub violates_rule: bool,
-    /// Whether one of them would violate `--survive-rack-loss` or `--group`.
-    pub violates_strict_rule: bool,
     /// The ledgers that keep a drain from finishing now, because their replicas have no bookie to move to.
     pub without_target: Option<String>,
 }
@@ -104,12 +102,7 @@ impl<'a> Assessment<'a> {
         }
 
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
-        let placement = ledger.placement();
-        if harm == Misplacement::Violation {
-            self.found.violates_rule = true;
-            self.found.violates_strict_rule |=
-                placement.survive_rack_loss || placement.group.is_some();
-        }
+        self.found.violates_rule |= harm == Misplacement::Violation;
         self.misplaced.entry(harm).or_default().add_ledger(ledger.ledger, ledger.log.as_deref());
     }
 

@@ -284,7 +284,7 @@ impl Index {
 }
 
 /// Returns whether these are the positions that takeovers skip after an uncertain end.
-pub(crate) const fn is_gap(positions: &Range<u64>) -> bool {
+pub const fn is_gap(positions: &Range<u64>) -> bool {
     (positions.end - positions.start).is_multiple_of(GAP)
 }
 

@@ -108,7 +108,7 @@ pub mod internal {
     pub use crate::contents::Contents;
     pub use crate::epochs::UsedIds;
     pub use crate::group::inherit_group;
-    pub use crate::index::{Divergence, Index};
+    pub use crate::index::{Divergence, Index, is_gap};
     pub use crate::lineage::{Lineage, Source};
     pub use crate::listing::FolderSummary;
     pub use crate::names::{ObjectName, folder, folder_id};

@@ -71,6 +71,7 @@ impl Restore {
         for _ in 0..TRIES_MAX {
             // Each change of the log is followed by another read, which shows whether it has succeeded.
             let Some(current) = catalog.log(log.name()).await? else {
+                catalog.check_absence_of_log().await?;
                 let origin = plan.origin.to_stored(log.name());
                 has_created_log =
                     log.create_for_restore((first, plan.state()), origin, saved, None).await?;

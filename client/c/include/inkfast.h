@@ -60,6 +60,7 @@ enum {
     INKFAST_ARCHIVE_UNAVAILABLE = 31,
     INKFAST_DIVERGED = 32,
     INKFAST_RESTORING = 33,
+    INKFAST_INCOMPLETE = 34,
     INKFAST_PENDING = 100,    /* Not an error: the call has not finished. */
     INKFAST_BAD_HANDLE = 101, /* The handle was freed, or is of another type. */
     INKFAST_FORKED = 102,     /* The handle was inherited through fork. The child can connect a new client. */
@@ -172,7 +173,8 @@ inkfast_call inkfast_metrics(inkfast_handle client);
  *
  * Options, with their defaults: `ensemble` (3), `write_quorum` (3), `ack_quorum` (2), the flags `strict_racks` and
  * `survive_rack_loss`, `group` (bytes; absent) and `namespace` (bytes; "default"). `custom_metadata` is a second set of
- * options, all with bytes, or 0. It has at most 64 KiB, and no name that starts with "inkfast.". */
+ * options, all with bytes, or 0. It has at most 64 KiB, and no name that starts with "inkfast.". Of the three numbers,
+ * those that are not set follow as far as the others require. */
 inkfast_call inkfast_create_ledger(inkfast_handle client, inkfast_handle options, inkfast_handle custom_metadata);
 /* Opens a ledger for reading, and does not fence its writer. Result: the handle `ledger`. */
 inkfast_call inkfast_open_ledger(inkfast_handle client, uint64_t id);
@@ -201,7 +203,9 @@ inkfast_call inkfast_last_add_confirmed(inkfast_handle ledger);
  *
  * Options: `from` (0); and either `to`, the exclusive end, or the flag `follow`, which waits for new entries until the
  * ledger is closed. Without either, the read ends with the last add confirmed. If `to` is beyond that, the reader
- * fails with INKFAST_BEYOND_END, or with INKFAST_NOT_CONFIRMED while the ledger is not closed. */
+ * fails with INKFAST_BEYOND_END, or with INKFAST_NOT_CONFIRMED while the ledger is not closed. The flag
+ * `allow_incomplete` is described at inkfast_ready. A read to the end of a ledger with a `forced_end` finishes with
+ * INKFAST_ENTRIES_LOST. */
 inkfast_call inkfast_ledger_read(inkfast_handle ledger, inkfast_handle options);
 /* Reads the entries from `from` up to the exclusive end `to` in one call, which costs less than a reader for a short range.
  * Result: the bytes `items`, in the format of inkfast_take. It fails like a reader, and with INKFAST_INVALID above 1 GiB. */
@@ -228,7 +232,8 @@ inkfast_call inkfast_close_at_last_add_confirmed(inkfast_handle writer);
  * call fails with INKFAST_LOG_NOT_FOUND instead of creating the log. A shorter lease is raised, with a warning. */
 inkfast_call inkfast_take_over(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Like inkfast_take_over, but first waits until no writer has an announcement, and retries while servers are
- * unavailable. `announce` is required, and `after` and `only_new` are not allowed. */
+ * unavailable. `announce` is required, and `after` and `only_new` are not allowed. Once the call has seen the log, it
+ * fails with INKFAST_LOG_DELETED if that is deleted. */
 inkfast_call inkfast_campaign(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 
 /* Copies a record and sends it. Never blocks. Returns its position, which does not confirm it yet.
@@ -277,7 +282,8 @@ inkfast_call inkfast_status(inkfast_handle writer);
 
 /* Reads records. Options: `from`, by default the first remaining position; `to`, the exclusive end; the flag `follow`,
  * which waits for new records until the log is sealed, and needs `from`; or only the flag `only_new`, which follows
- * from the end of the log. That end is looked up only while an inkfast_ready runs: let the first one finish. */
+ * from the end of the log. That end is looked up only while an inkfast_ready runs: let the first one finish.
+ * The flag `allow_incomplete` is described at inkfast_ready. */
 inkfast_call inkfast_read(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Reads the records that are confirmed to a writer now. Its own need no request to the metastore. Options: `from` and
  * `to`. */
@@ -298,9 +304,9 @@ inkfast_call inkfast_consumer(inkfast_handle client, const void *log, uint64_t l
  * total size; 0 is the end. It fails only after all earlier items were taken. After a retryable error, call it again.
  * Any other error is permanent, unless a consumer seeks.
  *
- * At the end, the result also has the flag `may_be_incomplete`. If it is set, the writer has crashed or is frozen, and
- * the bookies may have later records that were confirmed to it. To get them, call inkfast_recover_ledger or
- * inkfast_take_over, and read again. Otherwise the reader has returned all that were confirmed before it was opened. */
+ * A read returns all records that were confirmed before it was opened, or fails with INKFAST_INCOMPLETE after those that
+ * are known. Then the writer has crashed or is frozen: call inkfast_recover_ledger or inkfast_take_over, and continue.
+ * With the option `allow_incomplete`, the read ends instead, and the last result has the flag `may_be_incomplete`. */
 inkfast_call inkfast_ready(inkfast_handle reader);
 /* Moves as many whole items into a buffer as fit. Never blocks. Returns their size, which is 0 if the first
  * item does not fit, or a negated error code.
@@ -328,10 +334,10 @@ inkfast_call inkfast_seek(inkfast_handle consumer, uint64_t position);
 inkfast_call inkfast_info(inkfast_handle client, const void *log, uint64_t log_length);
 /* Result: `first`, the first position that has not been trimmed. */
 inkfast_call inkfast_first(inkfast_handle client, const void *log, uint64_t log_length);
-/* Result: `end`, the position of the next record. */
+/* Result: `end`, the position of the next record. Fails with INKFAST_INCOMPLETE like a read. */
 inkfast_call inkfast_end(inkfast_handle client, const void *log, uint64_t log_length);
 /* Finds the last record that the bookies have. Result: `position`, `epoch`, `time` and `record` (bytes), which are all
- * absent if there is none. Call it after a takeover: before, it may miss a crashed writer's records, with a warning. */
+ * absent if there is none. Call it after a takeover: before, it fails with INKFAST_INCOMPLETE like a read. */
 inkfast_call inkfast_last(inkfast_handle client, const void *log, uint64_t log_length);
 /* Waits until the log exists. */
 inkfast_call inkfast_created(inkfast_handle client, const void *log, uint64_t log_length);
@@ -344,10 +350,12 @@ inkfast_call inkfast_outcome(inkfast_handle client, const void *log, uint64_t lo
                              uint64_t position);
 /* Deletes the whole segments before a position that all cursors have passed, and that the archiver of the log's policy
  * has copied. Result: `first`, the first remaining position. */
-inkfast_call inkfast_trim_consumed(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
-/* Deletes the whole segments before a position, whatever cursors need. Result: `first`. */
 inkfast_call inkfast_trim(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
-/* Deletes the segments whose records are all older than a time. Result: `first`. */
+/* The same as inkfast_trim. */
+inkfast_call inkfast_trim_consumed(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
+/* Like inkfast_trim, whatever the cursors and the archiver need. */
+inkfast_call inkfast_trim_forced(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
+/* Like inkfast_trim, for the segments whose records are all older than a time. */
 inkfast_call inkfast_trim_older_us(inkfast_handle client, const void *log, uint64_t log_length, uint64_t time_us);
 /* Ends the current segment, so that its records can be trimmed. A live writer continues, and is not fenced. Result:
  * `position`, at which the next segment starts. */
@@ -359,15 +367,17 @@ inkfast_call inkfast_delete(inkfast_handle client, const void *log, uint64_t log
 
 /* Result: the stored options, with the names of inkfast_set_options. */
 inkfast_call inkfast_get_options(inkfast_handle client, const void *log, uint64_t log_length);
-/* Replaces the options for later takeovers. Options, with their defaults: `ensemble` (3), `write_quorum` (3),
- * `ack_quorum` (2), the flags `strict_racks` and `survive_rack_loss`, `group` (bytes; absent), `segment_bytes` (1 GiB)
- * and `segment_age` (1 hour). A takeover with any of these replaces the stored options in the same way, and one with
- * none of them uses the stored ones. */
+/* Changes the options for later takeovers. Those that are not set keep their stored values, also in a takeover.
+ * Options, with their defaults for a new log: `ensemble` (3), `write_quorum` (3), `ack_quorum` (2), the flags
+ * `strict_racks` and `survive_rack_loss`, `group` (bytes; absent), `segment_bytes` (1 GiB) and `segment_age` (1 hour).
+ * The flag `no_group` removes the group. */
 inkfast_call inkfast_set_options(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Result: the retention policy, with the names of inkfast_set_retention. A limit that is not set is absent. */
 inkfast_call inkfast_retention(inkfast_handle client, const void *log, uint64_t log_length);
-/* Replaces the retention policy. Options: `age`, `bytes`, the flag `ignores_cursors`, and `archived_by` (bytes), the
- * client that must have archived a record before it is deleted. */
+/* Changes the retention policy. Options: `age`, `bytes`, the flag `ignores_cursors`, and `archived_by` (bytes), the
+ * client that must have archived a record before it is deleted. Those that are not set keep their stored values, and
+ * the flags `no_age`, `no_bytes` and `no_archived_by` remove one. A call without any option removes the policy, and
+ * `ignores_cursors` alone is invalid. */
 inkfast_call inkfast_set_retention(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 
 /* Result: `names` and `values`, two lists of bytes; and `log_id` and `version`, for inkfast_set_properties. */

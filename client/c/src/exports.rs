@@ -317,7 +317,10 @@ calls! {
         on_log(client, log.text(length)?, |log| log::outcome(log, epoch, position))
     }
     fn inkfast_trim_consumed(client: u64, log: Input, length: u64, before: u64) {
-        on_log(client, log.text(length)?, |log| log::trim_consumed(log, before))
+        on_log(client, log.text(length)?, |log| log::trim(log, before))
+    }
+    fn inkfast_trim_forced(client: u64, log: Input, length: u64, before: u64) {
+        on_log(client, log.text(length)?, |log| log::trim_forced(log, before))
     }
     fn inkfast_trim(client: u64, log: Input, length: u64, before: u64) {
         on_log(client, log.text(length)?, |log| log::trim(log, before))

@@ -113,10 +113,6 @@ impl Options {
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
-
     pub(crate) fn number(&mut self, name: &str) -> Result<Option<u64>, Failure> {
         match self.0.remove(name) {
             Some(Value::Number(number)) => Ok(Some(number)),
@@ -130,7 +126,11 @@ impl Options {
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Failure> {
-        Ok(self.number(name)?.is_some_and(|number| number != 0))
+        Ok(self.optional_flag(name)?.unwrap_or(false))
+    }
+
+    pub(crate) fn optional_flag(&mut self, name: &str) -> Result<Option<bool>, Failure> {
+        Ok(self.number(name)?.map(|number| number != 0))
     }
 
     pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, Failure> {

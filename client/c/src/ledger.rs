@@ -47,7 +47,7 @@ pub(crate) fn create(client: u64, options: u64, custom_metadata: u64) -> Started
 
 fn read_options(options: &mut Options) -> Result<CreateOptions, Failure> {
     let mut create_options = CreateOptions::default()
-        .with_replication(log::read_replication(options)?)
+        .with_replication(log::read_replication(options)?.apply(inkfast::Replication::DEFAULT))
         .with_strict_racks(options.flag("strict_racks")?)
         .with_survive_rack_loss(options.flag("survive_rack_loss")?)
         .with_group(log::read_group(options)?);
@@ -171,7 +171,8 @@ pub(crate) fn read(ledger: u64, options: u64) -> Started {
             let from = options.number("from")?.map_or(EntryId::FIRST, EntryId::new);
             return Ok(ledger.reader.tail(from));
         }
-        Ok(ledger.reader.read(read_range(options)?))
+        let entries = ledger.reader.read(read_range(options)?);
+        reader::allow_incomplete_if_set(entries, options)
     })?;
     Ok(reader::open(reader::Source::Entries(entries), &ledger.threads))
 }

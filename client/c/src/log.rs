@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use inkfast::{Bytes, Group, Log, LogOptions, Outcome, Properties, Replication, Retention};
+use inkfast::internal::ReplicationChange;
+use inkfast::{Bytes, Group, Log, LogOptions, Outcome, Properties, Retention};
 
 use crate::call::{CallResult, Started, Work};
 use crate::failure::Failure;
@@ -79,8 +80,8 @@ pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
     Ok(vec![("outcome", outcome.into())])
 }
 
-pub(crate) async fn trim_consumed(log: Log, before: u64) -> CallResult {
-    Ok(vec![("first", log.trim_consumed(before).await?.into())])
+pub(crate) async fn trim_forced(log: Log, before: u64) -> CallResult {
+    Ok(vec![("first", log.trim_forced(before).await?.into())])
 }
 
 pub(crate) async fn trim(log: Log, before: u64) -> CallResult {
@@ -144,41 +145,46 @@ pub(crate) async fn get_options(log: Log) -> CallResult {
     ])
 }
 
-/// Removes the options of a log from `options`, and fills in defaults for the unset ones. Returns `None` if all are
-/// unset.
-pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, Failure> {
-    let unread_before = options.len();
-    let default = LogOptions::default();
-    let log_options = default
-        .with_replication(read_replication(options)?)
-        .with_strict_racks(options.flag("strict_racks")?)
-        .with_survive_rack_loss(options.flag("survive_rack_loss")?)
-        .with_group(read_group(options)?)
-        .with_segment_bytes(options.number("segment_bytes")?.unwrap_or(default.segment_bytes))
-        .with_segment_age(options.duration("segment_age")?.unwrap_or(default.segment_age));
-
-    // Reading an option removes it.
-    let is_any_set = options.len() < unread_before;
-    Ok(is_any_set.then_some(log_options))
+/// Removes the options of a log from `options`. Only those that are set count as given in the result.
+pub(crate) fn read_options(options: &mut Options) -> Result<LogOptions, Failure> {
+    let mut given = LogOptions::default().with_replication_change(read_replication(options)?);
+    if let Some(flag) = options.optional_flag("strict_racks")? {
+        given = given.with_strict_racks(flag);
+    }
+    if let Some(flag) = options.optional_flag("survive_rack_loss")? {
+        given = given.with_survive_rack_loss(flag);
+    }
+    if options.flag("no_group")? {
+        given = given.with_group(None);
+    }
+    if let Some(group) = read_group(options)? {
+        given = given.with_group(group);
+    }
+    if let Some(bytes) = options.number("segment_bytes")? {
+        given = given.with_segment_bytes(bytes);
+    }
+    if let Some(age) = options.duration("segment_age")? {
+        given = given.with_segment_age(age);
+    }
+    Ok(given)
 }
 
-/// Removes the ensemble size and the quorums from `options`, and fills in defaults for the unset ones.
-pub(crate) fn read_replication(options: &mut Options) -> Result<Replication, Failure> {
-    let default = Replication::DEFAULT;
-    let replication = Replication::new(
-        options.size("ensemble")?.unwrap_or_else(|| default.ensemble()),
-        options.size("write_quorum")?.unwrap_or_else(|| default.write_quorum()),
-        options.size("ack_quorum")?.unwrap_or_else(|| default.ack_quorum()),
+/// Removes the ensemble size and the quorums from `options`.
+pub(crate) fn read_replication(options: &mut Options) -> Result<ReplicationChange, Failure> {
+    let change = ReplicationChange::new(
+        options.size("ensemble")?,
+        options.size("write_quorum")?,
+        options.size("ack_quorum")?,
     );
-    replication.map_err(Failure::invalid)
+    change.map_err(Failure::invalid)
 }
 
 pub(crate) fn read_group(options: &mut Options) -> Result<Option<Group>, Failure> {
     options.text("group")?.as_deref().map(str::parse).transpose().map_err(Failure::invalid)
 }
 
-pub(crate) async fn set_options(log: Log, options: Option<LogOptions>) -> CallResult {
-    log.set_options(options.unwrap_or_default()).await?;
+pub(crate) async fn set_options(log: Log, options: LogOptions) -> CallResult {
+    log.set_options(options).await?;
     Ok(Vec::new())
 }
 
@@ -193,7 +199,19 @@ pub(crate) async fn retention(log: Log) -> CallResult {
 }
 
 pub(crate) fn read_retention(options: &mut Options) -> Result<Retention, Failure> {
-    let mut retention = Retention::default().with_ignored_cursors(options.flag("ignores_cursors")?);
+    let mut retention = Retention::default();
+    if let Some(flag) = options.optional_flag("ignores_cursors")? {
+        retention = retention.with_ignored_cursors(flag);
+    }
+    if options.flag("no_age")? {
+        retention = retention.without_age();
+    }
+    if options.flag("no_bytes")? {
+        retention = retention.without_bytes();
+    }
+    if options.flag("no_archived_by")? {
+        retention = retention.without_archiver();
+    }
     retention.age = options.duration("age")?;
     retention.bytes = options.number("bytes")?;
     retention.archived_by = options.text("archived_by")?.as_deref().map(str::parse).transpose()?;

@@ -259,9 +259,17 @@ pub(crate) fn read(client: u64, log: &str, options: u64) -> Started {
             let start = options.number("from")?.ok_or_else(missing)?;
             return Ok(log.tail(start));
         }
-        Ok(log.read(read_range(options)?))
+        allow_incomplete_if_set(log.read(read_range(options)?), options)
     })?;
     Ok(open(Source::Records(records), &session.threads))
+}
+
+/// Applies the option `allow_incomplete` to a read.
+pub(crate) fn allow_incomplete_if_set<T>(
+    items: Items<T>,
+    options: &mut Options,
+) -> Result<Items<T>, Failure> {
+    Ok(if options.flag("allow_incomplete")? { items.allow_incomplete() } else { items })
 }
 
 pub(crate) fn read_range(options: &mut Options) -> Result<(Bound<u64>, Bound<u64>), Failure> {

@@ -77,7 +77,7 @@ impl Target {
     pub(crate) async fn close(&self) -> Result<u64, Error> {
         match self {
             Self::Log(writer) => writer.close().await,
-            Self::Ledger(writer) => Ok(EntryId::after(writer.flush_and_close().await?).get()),
+            Self::Ledger(writer) => Ok(EntryId::after(writer.close().await?).get()),
         }
     }
 

@@ -87,10 +87,8 @@ fn read_takeover(
     let is_only_new = !is_campaign && options.flag("only_new")?;
     let expected_epoch = if is_campaign || is_only_new { None } else { options.number("after")? };
 
-    Ok(move |mut log: Log| {
-        if let Some(log_options) = log_options {
-            log = log.with_options(log_options);
-        }
+    Ok(move |log: Log| {
+        let log = log.with_options(log_options);
         if is_campaign {
             let mut campaign = log.campaign(announcement.unwrap_or_default());
             if let Some(lease) = lease {
@@ -215,7 +213,8 @@ pub(crate) fn close(writer: u64, options: u64) -> Started {
 /// Starts a call that closes a ledger at its last add confirmed.
 pub(crate) fn close_at_last_add_confirmed(writer: u64) -> Started {
     on_writer(writer, first_unconfirmed(writer)?, |it| async move {
-        let last_entry = it.target.ledger("close_at_last_add_confirmed")?.close().await?;
+        let writer = it.target.ledger("close_at_last_add_confirmed")?;
+        let last_entry = writer.close_at_last_add_confirmed().await?;
         Ok(vec![("last_entry", last_entry.map(EntryId::get).into())])
     })
 }

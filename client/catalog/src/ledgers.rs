@@ -191,11 +191,7 @@ impl Catalog {
     pub async fn delete(&self, id: LedgerId) -> Result<(), CatalogError> {
         for _ in 0..DELETE_TRIES_MAX {
             let VersionedLedger { version, value: metadata } = self.ledger(id).await?;
-            if let Some(log) = &metadata.log {
-                return Err(CatalogError::Invalid(format!(
-                    "ledger {id} belongs to log {log}: trim or delete the log instead"
-                )));
-            }
+            check_deletable(&metadata)?;
             let transaction = without_ledger(Transaction::new(), version, &metadata)?;
             if unless_conflict(self.commit(transaction).await)?.is_some() {
                 return Ok(());
@@ -262,6 +258,15 @@ impl Catalog {
             Ok(None) => Ok(None),
         }
     }
+}
+
+/// Fails for a segment of a log, which only a trim or the deletion of that log may delete.
+pub fn check_deletable(metadata: &LedgerMetadata) -> Result<(), CatalogError> {
+    let Some(log) = &metadata.log else { return Ok(()) };
+    Err(CatalogError::Invalid(format!(
+        "ledger {} belongs to log {log}: trim or delete the log instead",
+        metadata.ledger
+    )))
 }
 
 fn decode(stored: &KeyValue) -> Result<LedgerMetadata, CatalogError> {

@@ -36,12 +36,14 @@ pub use error::CatalogError;
 pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
 pub use ledgers::LEDGER_IDS;
+pub use ledgers::check_deletable;
 pub use proto::{AnnouncedLeader, Cookie, Registration};
 pub use store::ScanStream;
 
 use coalescer::Coalescer;
 use group_commit::GroupCommit;
 
+mod absence;
 pub mod access;
 pub mod backup;
 mod bookies;

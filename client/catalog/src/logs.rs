@@ -37,6 +37,9 @@ pub struct ChangeDetails {
     pub announcement: Option<Announcement>,
     /// The options that a new writer stores with the log.
     pub options: Option<StoredOptions>,
+    /// Holds while the options from which these were derived are still stored. Otherwise the change loses, like one of a
+    /// log that has changed.
+    pub options_unchanged: Option<Condition>,
     /// The origin that a restore from an archive stores with the log.
     pub origin: Option<StoredOrigin>,
     /// The further keys that it writes, such as the settings from a [backup](crate::backup).
@@ -130,6 +133,7 @@ impl Catalog {
                 transaction = announcement.add_to(transaction, name, log.epoch);
             }
             if let Some(options) = &details.options {
+                transaction.conditions.extend(details.options_unchanged.clone());
                 transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
             }
             if let Some(origin) = &details.origin {

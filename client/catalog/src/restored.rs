@@ -190,6 +190,21 @@ impl Catalog {
         Ok(missing)
     }
 
+    /// Returns whether a bookie that had joined before the last restore has not been decommissioned.
+    pub(crate) async fn has_bookies_from_before_restore(&self) -> Result<bool, CatalogError> {
+        let Some((restore_version, _)) = self.get_versioned::<LedgerId>(Key::FirstLedger).await?
+        else {
+            return Ok(false);
+        };
+        let (cookies, _) = self.all_under(Kind::Cookie.prefix()).await?;
+        for cookie in cookies.iter().filter(|cookie| cookie.version < restore_version) {
+            if !self.is_decommissioned(bookie_in(&cookie.key)?).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the [missing bookies](Self::missing_since_restore) if they may still block a takeover, and otherwise
     /// none.
     pub async fn blocking_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {

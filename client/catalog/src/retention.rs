@@ -82,18 +82,18 @@ impl Catalog {
     }
 
     /// Sets the retention policy of a log, or removes it if it has no limit and no archiver. Fails with a conflict if
-    /// the log has changed since it was read.
+    /// the log or its policy has changed since it was read.
     pub async fn set_retention(
         &self,
         log: &VersionedLog,
+        policy_unchanged: Condition,
         policy: &LogRetention,
     ) -> Result<(), CatalogError> {
         let Limits { age_ms, bytes, archiver, .. } = policy.limits();
         let is_empty = age_ms.is_none() && bytes.is_none() && archiver.is_none();
 
         let key = Key::Retention(log.value.id);
-        let log_name = &policy.log;
-        let transaction = provided([unchanged(log_name, log)]);
+        let transaction = provided([unchanged(&policy.log, log), policy_unchanged]);
         let transaction = if is_empty {
             transaction.delete(key)
         } else {

@@ -13,6 +13,7 @@ use crate::proto::{Property, StoredProperties};
 use crate::store::{at, provided, unchanged};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key};
+use inkfast_metastore::Condition;
 
 impl Catalog {
     /// Returns the options of a log; none if none were stored.
@@ -48,14 +49,20 @@ impl Catalog {
         found.as_ref().map(V::of).transpose()
     }
 
-    /// Stores the options of a log. Fails with a conflict if the log has changed since it was read.
+    /// Returns a condition that holds until the options of the log with this id are stored again.
+    pub async fn options_unchanged(&self, log_id: LedgerId) -> Result<Condition, CatalogError> {
+        let (found, _) = self.get_at(Key::Options(log_id)).await?;
+        Ok(at(Key::Options(log_id), found.map(|found| found.version)))
+    }
+
+    /// Stores the options of a log. Fails with a conflict if the log or its options have changed since they were read.
     pub async fn set_options(
         &self,
         log: &VersionedLog,
+        options_unchanged: Condition,
         options: &StoredOptions,
     ) -> Result<(), CatalogError> {
-        let log_name = &options.log;
-        let transaction = provided([unchanged(log_name, log)]);
+        let transaction = provided([unchanged(&options.log, log), options_unchanged]);
         self.commit(transaction.put(Key::Options(log.value.id), options.encode_to_vec()))
             .await
             .map(drop)

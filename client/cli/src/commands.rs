@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use clap::{Parser, Subcommand};
 use inkfast::Replication;
+use inkfast::internal::ReplicationChange;
 use inkfast::ledger::CreateOptions;
 use inkfast_metastore::Error;
 use inkfast_metastore::validation::check_address;
 
 use crate::config::{self, User};
 use crate::error::{CommandError, ignore_closed_output};
-use crate::guards::Guards;
 
 pub(crate) use bench::stage_layer;
 
@@ -32,6 +32,7 @@ mod ledger;
 mod log;
 mod manual;
 mod metastore;
+mod omissions;
 mod records;
 mod start;
 mod status;
@@ -191,7 +192,7 @@ impl Arguments {
             Command::Ledger(ledger) => {
                 ledger.check()?;
                 let client = config::connect(ledger.user(), config).await?;
-                Box::pin(ledger.run(&client, Guards::load(config)?)).await
+                Box::pin(ledger.run(&client)).await
             }
             Command::Metastore(metastore) => Box::pin(metastore.run(config)).await,
             Command::Doctor(doctor) => {
@@ -251,18 +252,15 @@ pub(crate) fn addresses(option: &str, list: Vec<String>) -> Result<Vec<String>, 
 /// The replication of a new ledger.
 #[derive(Clone, clap::Args)]
 pub(crate) struct ReplicationArgs {
-    /// The number of bookies that the ledger is striped over
-    #[arg(long, value_name = "E", default_value_t = Replication::DEFAULT.ensemble())]
-    #[arg(help_heading = "Replication")]
-    ensemble: usize,
-    /// The number of replicas of each entry
-    #[arg(long, value_name = "QW", default_value_t = Replication::DEFAULT.write_quorum())]
-    #[arg(help_heading = "Replication")]
-    write_quorum: usize,
-    /// The number of durable replicas that confirm an entry
-    #[arg(long, value_name = "QA", default_value_t = Replication::DEFAULT.ack_quorum())]
-    #[arg(help_heading = "Replication")]
-    ack_quorum: usize,
+    /// The number of bookies that the ledger is striped over [default: 3]
+    #[arg(long, value_name = "E", help_heading = "Replication")]
+    ensemble: Option<usize>,
+    /// The number of replicas of each entry [default: 3, or the ensemble if that is smaller]
+    #[arg(long, value_name = "QW", help_heading = "Replication")]
+    write_quorum: Option<usize>,
+    /// The number of durable replicas that confirm an entry [default: 2, or 1 if there is only one replica]
+    #[arg(long, value_name = "QA", help_heading = "Replication")]
+    ack_quorum: Option<usize>,
     /// Requires replicas of each entry in at least two racks
     #[arg(long, help_heading = "Replication")]
     strict_racks: bool,
@@ -279,8 +277,7 @@ pub(crate) struct ReplicationArgs {
 impl ReplicationArgs {
     /// Checks that 1 <= QA <= QW <= E.
     pub(crate) fn replication(&self) -> Result<Replication, CommandError> {
-        Replication::new(self.ensemble, self.write_quorum, self.ack_quorum)
-            .map_err(CommandError::Usage)
+        Ok(self.log_options()?.replication)
     }
 
     pub(crate) fn options(&self) -> Result<CreateOptions, CommandError> {
@@ -289,10 +286,15 @@ impl ReplicationArgs {
         Ok(options.with_survive_rack_loss(self.survive_rack_loss))
     }
 
+    /// Returns options in which only the settings of these arguments count as given.
     pub(crate) fn log_options(&self) -> Result<inkfast::LogOptions, CommandError> {
-        let options = inkfast::LogOptions::default().with_replication(self.replication()?);
-        let options = options.with_strict_racks(self.strict_racks).with_group(self.group);
-        Ok(options.with_survive_rack_loss(self.survive_rack_loss))
+        let change = ReplicationChange::new(self.ensemble, self.write_quorum, self.ack_quorum)
+            .map_err(CommandError::Usage)?;
+        let mut options = inkfast::LogOptions::default().with_replication_change(change);
+        options.strict_racks = self.strict_racks;
+        options.survive_rack_loss = self.survive_rack_loss;
+        options.group = self.group;
+        Ok(options)
     }
 }
 

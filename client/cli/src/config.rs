@@ -4,7 +4,6 @@
 //! otherwise `admin.pem`. All other commands need the client's certificate, even if they then connect as the admin.
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use inkfast::config::{CONFIG_VARIABLE, ClientFile};
 use inkfast::{Client, Config};
@@ -15,9 +14,6 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::error::CommandError;
-
-/// The key `guard_scripts`, as first read. It is kept because a file such as `<(command)` can be read only once.
-static GUARDS_SCRIPTS: OnceLock<bool> = OnceLock::new();
 
 /// The role in which a command connects. Each role has its own certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,7 +100,7 @@ pub(crate) fn required(user: User, file: Option<&Path>) -> Result<Config, Comman
 /// without either.
 pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, CommandError> {
     let Some(file) = path(file) else { return Ok(None) };
-    let keys = read_client_file(&file)?;
+    let keys: ClientFile = read(&file)?;
     let config = match user {
         User::Client | User::HealthCheck => keys.for_client(&file),
         User::Admin => keys.for_admin(&file),
@@ -115,21 +111,6 @@ pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, Co
             .map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))?;
     }
     Ok(Some(config))
-}
-
-/// Returns whether the configuration has `guard_scripts = true`. Without a configuration, the key is off.
-pub(crate) fn guards_scripts(file: Option<&Path>) -> Result<bool, CommandError> {
-    if let Some(&known) = GUARDS_SCRIPTS.get() {
-        return Ok(known);
-    }
-    let Some(file) = path(file) else { return Ok(false) };
-    Ok(read_client_file(&file)?.guard_scripts)
-}
-
-fn read_client_file(file: &Path) -> Result<ClientFile, CommandError> {
-    let keys: ClientFile = read(file)?;
-    GUARDS_SCRIPTS.get_or_init(|| keys.guard_scripts);
-    Ok(keys)
 }
 
 /// Returns `file`, or else the file that the environment names.

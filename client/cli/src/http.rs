@@ -19,8 +19,8 @@ use crate::monitor::Sampling;
 
 use cluster::Cluster;
 pub(crate) use hosts::Hosts;
-pub(crate) use routes::RecordAccess;
 use routes::Routes;
+pub(crate) use routes::{Audience, Exposure};
 
 mod cluster;
 mod console;
@@ -35,7 +35,7 @@ pub(crate) struct HttpConfig {
     /// The listen address, `host:port`.
     pub(crate) address: String,
     pub(crate) hosts: Hosts,
-    pub(crate) records: RecordAccess,
+    pub(crate) exposure: Exposure,
 }
 
 /// A running server. It stops when it is dropped.
@@ -48,7 +48,7 @@ pub(crate) struct HttpServer {
 impl HttpServer {
     /// Starts to listen. Call it before the daemon starts, because it installs the metrics recorder.
     pub(crate) async fn start(config: HttpConfig) -> Result<Self, CommandError> {
-        let HttpConfig { address, hosts, records } = config;
+        let HttpConfig { address, hosts, exposure } = config;
         let failed = |error: &dyn Display| {
             CommandError::Failed(format!("cannot serve HTTP at {address}: {error}"))
         };
@@ -58,7 +58,7 @@ impl HttpServer {
         // Requests may name the configured host. The bound address has the actual port, if port 0 was configured.
         let hosts = hosts.with_addresses([&address]);
         let address = listener.local_addr().map_err(|error| failed(&error))?;
-        let routes = Arc::new(Routes::new(metrics.clone(), hosts, records));
+        let routes = Arc::new(Routes::new(metrics.clone(), hosts, exposure));
 
         let mut tasks = JoinSet::new();
         tasks.spawn(listener::serve(listener, Arc::clone(&routes)));

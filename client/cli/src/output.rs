@@ -24,7 +24,7 @@ mod socket_events;
 pub(crate) mod systemd;
 
 /// How long a command waits before it reports what it is waiting for.
-const LONG: Duration = Duration::from_secs(2);
+pub(crate) const LONG: Duration = Duration::from_secs(2);
 
 #[derive(Clone, clap::Args)]
 pub(crate) struct Output {

@@ -26,46 +26,14 @@ const DIGITS_FORMAT: &str =
     "[year][month][day][optional [[hour][optional [[minute][optional [[second]]]]]]]";
 /// The number of words in the longest form, which is that of `git log`.
 const WORDS_MAX: usize = 6;
-/// A number from here on is probably a Unix time: as such it is in 2001 or later, and as an age it exceeds 31 years.
-const UNIX_TIME_MIN: u64 = 1_000_000_000;
-
-/// The value of `--since` in `log read` and `log tail`, which also take a bare number.
-#[derive(Clone, Copy)]
-pub(crate) struct Since {
-    pub(crate) time: SystemTime,
-    resembles_unix_time: bool,
-}
-
-impl Since {
-    /// Parses a time. A bare number is an age in seconds, and may be of any size.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        match text.parse() {
-            Ok(seconds) => Ok(Self {
-                time: time_before(Duration::from_secs(seconds)),
-                resembles_unix_time: seconds >= UNIX_TIME_MIN,
-            }),
-            Err(_) => Ok(Self { time: parse_time(text)?, resembles_unix_time: false }),
-        }
-    }
-
-    /// Prints how the value was understood.
-    pub(crate) fn note(self) {
-        note_time("--since", self.time);
-        if self.resembles_unix_time {
-            note(
-                "warning: a bare number for --since is an age in seconds, not a Unix time: give a date and time \
-                 instead, as `date -Iseconds` prints them",
-            );
-        }
-    }
-}
 
 /// Parses an age, or a date with an optional time and offset. A bare number is refused, because it may be a position.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
     let text = text.trim();
     let age = text.strip_suffix(" ago").unwrap_or(text);
-    let is_bare_number = age.parse::<u64>().is_ok();
-    if !is_bare_number && let Ok(age) = parse_age(age) {
+    if age != "0"
+        && let Ok(age) = parse_duration(age)
+    {
         return Ok(time_before(age));
     }
 
@@ -82,26 +50,6 @@ fn parse_in(format: &str, text: &str) -> Option<Parsed> {
     let mut parsed = Parsed::new().with_hour_24(0)?.with_offset_hour(0)?;
     let rest = parsed.parse_item(text.as_bytes(), &format).ok()?;
     rest.is_empty().then_some(parsed)
-}
-
-/// Parses a duration, and warns if its point may separate thousands, as in `604.800s`. Larger units refuse that form.
-pub(crate) fn parse_age(text: &str) -> Result<Duration, String> {
-    let age = parse_duration(text)?;
-    if may_separate_thousands(text) {
-        note(format_args!(
-            "warning: the point in `{text}` is a decimal point, so the age is {age:?}; write thousands without a separator"
-        ));
-    }
-    Ok(age)
-}
-
-fn may_separate_thousands(text: &str) -> bool {
-    let mut numbers = text.split(|character: char| !character.is_ascii_digit() && character != '.');
-    numbers.any(|number| {
-        number.split_once('.').is_some_and(|(whole, fraction)| {
-            fraction.len() == 3 && whole.len() <= 3 && !whole.starts_with('0')
-        })
-    })
 }
 
 /// Returns the time that a number may stand for: a date such as 20270101, with or without a time of day, or a Unix time
@@ -236,6 +184,7 @@ mod tests {
     fn an_ambiguous_or_invalid_time_is_refused() {
         for text in [
             "",
+            "0",
             "86400",
             "5 ago",
             "21:55",
@@ -268,15 +217,6 @@ mod tests {
     }
 
     #[test]
-    fn a_unix_time_is_noticed_but_remains_an_age() {
-        let since = Since::parse("1798761600").unwrap();
-        assert!(since.resembles_unix_time && since.time < time_before(50 * 365 * DAY));
-        for text in ["31536000", "60y", "1970-01-02"] {
-            assert!(!Since::parse(text).unwrap().resembles_unix_time, "{text}");
-        }
-    }
-
-    #[test]
     fn only_dates_and_recent_unix_times_read_as_times() {
         let time = parse_time("2027-01-01").unwrap();
         for number in [20_270_101, 202_701_010_000, 1_798_761_600, 1_798_761_600_000] {
@@ -284,16 +224,6 @@ mod tests {
         }
         for number in [0, 2027, 20_000_000, 99_999_999, 1_000_000_000, 2_000_000_000, u64::MAX] {
             assert_eq!(time_in_digits(number, time + DAY), None, "{number}");
-        }
-    }
-
-    #[test]
-    fn only_a_point_before_three_digits_may_separate_thousands() {
-        for text in ["604.800s", "1h 1.500s"] {
-            assert!(may_separate_thousands(text), "{text}");
-        }
-        for text in ["604800s", "0.250s", "1.5s", "6048.000s"] {
-            assert!(!may_separate_thousands(text), "{text}");
         }
     }
 

@@ -115,14 +115,10 @@ fn for_argument(typed: &str, usage: &str) -> Option<String> {
     let is_tail = usage.contains(" log tail ");
     let is_read = usage.contains(" log read ");
     let is_ledger_tail = usage.contains(" ledger tail ");
-    let is_ledger_read = usage.contains(" ledger read ");
-    let prints_payloads = is_tail || is_read || is_ledger_tail || is_ledger_read;
     let tip = if is_tail && matches!(typed, "-n" | "--lines") {
         "use `--last N` to start with the last N records"
     } else if is_ledger_tail && matches!(typed, "-n" | "--lines") {
         "use `--last N` to start with the last N entries"
-    } else if prints_payloads && matches!(typed, "-o" | "--output") {
-        "use `--json`, which prints one object per line"
     } else if is_tail && matches!(typed, "-f" | "--follow") {
         "`inkfast log tail` always follows the log, so omit this option"
     } else if (is_read || is_tail) && matches!(typed, "--until" | "--before") {
@@ -198,7 +194,6 @@ mod tests {
             ("ledger fence 7", "`inkfast ledger recover ID`"),
             ("ledger metadata 7", "`inkfast ledger show`"),
             ("ledger tail 7 -n 3", "`--last N`"),
-            ("ledger read 7 -o json", "`--json`"),
             ("bookie recover n1", "automatically"),
         ] {
             let text = refusal(&format!("inkfast {line}"));

@@ -249,7 +249,7 @@ public final class ReplicatedService implements AutoCloseable {
             writer.appendCommands(List.of(new Change(SNAPSHOT_KEY, begin).encode()));
         }
         writer.ensureLinearizable();
-        writer.log().trimConsumed(begin);
+        writer.log().trim(begin);
     }
 
     /** Steps down. */

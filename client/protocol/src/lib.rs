@@ -173,7 +173,7 @@ pub use metadata::{
     ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError, VersionedLedger,
 };
 pub use placement::{Group, Placement};
-pub use quorum::{ENSEMBLE_MAX, Places, Replication};
+pub use quorum::{ENSEMBLE_MAX, Places, Replication, ReplicationChange};
 pub use refusal::Refusal;
 pub use small_queue::SmallQueue;
 pub use stripes::Stripes;

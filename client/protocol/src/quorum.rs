@@ -28,6 +28,50 @@ pub struct Replication {
     ack_quorum: usize,
 }
 
+/// The numbers of a replication that a user has given, which may be none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicationChange {
+    ensemble: Option<usize>,
+    write_quorum: Option<usize>,
+    ack_quorum: Option<usize>,
+}
+
+impl ReplicationChange {
+    /// Fails if no replication has the given numbers.
+    pub fn new(
+        ensemble: Option<usize>,
+        write_quorum: Option<usize>,
+        ack_quorum: Option<usize>,
+    ) -> Result<Self, String> {
+        let change = Self { ensemble, write_quorum, ack_quorum };
+        let Replication { ensemble, write_quorum, ack_quorum } = change.apply(Replication::DEFAULT);
+        Replication::new(ensemble, write_quorum, ack_quorum).map(|_| change)
+    }
+
+    /// Returns the change that gives all three numbers.
+    pub const fn to(Replication { ensemble, write_quorum, ack_quorum }: Replication) -> Self {
+        Self {
+            ensemble: Some(ensemble),
+            write_quorum: Some(write_quorum),
+            ack_quorum: Some(ack_quorum),
+        }
+    }
+
+    /// Returns a replication with the given numbers. The others change only as far as these require: an ensemble of 6
+    /// turns 5/5/3 into 6/5/3, and one of 2 turns it into 2/2/2.
+    pub fn apply(self, before: Replication) -> Replication {
+        let write_quorum = self.write_quorum.unwrap_or_else(|| {
+            let covers_ack_quorum = before.write_quorum.max(self.ack_quorum.unwrap_or(0));
+            covers_ack_quorum.min(self.ensemble.unwrap_or(usize::MAX))
+        });
+        Replication {
+            ensemble: self.ensemble.unwrap_or_else(|| before.ensemble.max(write_quorum)),
+            write_quorum,
+            ack_quorum: self.ack_quorum.unwrap_or_else(|| before.ack_quorum.min(write_quorum)),
+        }
+    }
+}
+
 impl Replication {
     /// Three replicas on three bookies. An entry is confirmed when two replicas are durable.
     pub const DEFAULT: Self = Self { ensemble: 3, write_quorum: 3, ack_quorum: 2 };
@@ -245,6 +289,32 @@ impl fmt::Debug for Places {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_change_is_valid_for_every_replication_and_moves_only_what_it_must() {
+        let numbers = || [None].into_iter().chain((0..=7).map(Some));
+        for (e, w, a) in
+            numbers().flat_map(|e| numbers().flat_map(move |w| numbers().map(move |a| (e, w, a))))
+        {
+            let given = [Some(1), a, w, e].into_iter().flatten();
+            let change = ReplicationChange::new(e, w, a);
+            assert_eq!(change.is_ok(), given.is_sorted(), "{e:?} {w:?} {a:?}");
+            let Ok(change) = change else { continue };
+            for before in replications() {
+                let after = change.apply(before);
+                assert_eq!(
+                    Replication::new(after.ensemble, after.write_quorum, after.ack_quorum),
+                    Ok(after)
+                );
+                let kept = Replication::new(
+                    e.unwrap_or(before.ensemble),
+                    w.unwrap_or(before.write_quorum),
+                    a.unwrap_or(before.ack_quorum),
+                );
+                assert_eq!(kept.unwrap_or(after), after);
+            }
+        }
+    }
 
     fn replications() -> impl Iterator<Item = Replication> {
         (1..=6).flat_map(|e| {

@@ -158,7 +158,7 @@ class Leader:
         self.state[SNAPSHOT_KEY] = begin
         await self.writer.submit_commands([encode((SNAPSHOT_KEY, begin))])
         await self.writer.ensure_linearizable()
-        await self.log.trim_consumed(begin)
+        await self.log.trim(begin)
 
 
 async def create_if_missing(log: aio.Log) -> None:

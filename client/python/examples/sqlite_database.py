@@ -272,7 +272,8 @@ class Database:
             # It stays open: closing any descriptor of the file would release SQLite's locks.
             self.file = resources.enter_context(path.open("w+b"))
             self.log = resources.enter_context(inkfast.connect(config)).log(log)
-            with contextlib.suppress(inkfast.NotFound, inkfast.Trimmed, inkfast.Lost), self.log.read() as records:
+            unreadable = inkfast.NotFound, inkfast.Trimmed, inkfast.Lost
+            with contextlib.suppress(*unreadable), self.log.read(allow_incomplete=True) as records:
                 if (first := records.next()) and not first.data.startswith(MAGIC):
                     raise ValueError(f"the log {log} holds something other than a database")
             if self.key not in seen_logs:
@@ -442,7 +443,7 @@ class Database:
         if self.pending_trim is not None:
             # The log may have been deleted since the snapshot, and another one may have its name.
             self.writer.ensure_linearizable(timeout=HOUSEKEEPING_TIMEOUT)
-            self.log.trim_consumed(self.pending_trim, timeout=HOUSEKEEPING_TIMEOUT)
+            self.log.trim(self.pending_trim, timeout=HOUSEKEEPING_TIMEOUT)
             self.pending_trim = None
 
 

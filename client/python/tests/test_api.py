@@ -6,6 +6,7 @@ import pickle
 import queue
 import re
 import threading
+from dataclasses import replace
 from datetime import timedelta
 
 import inkfast
@@ -138,6 +139,12 @@ class ApiTest(TestCase):
         self.log.set_options(options)
         self.log.set_retention(retention)
         self.assertEqual((self.log.options(), self.log.retention()), (options, retention))
+
+        # A copy with changes does not turn the other settings into given ones.
+        self.log.set_options(replace(inkfast.LogOptions(group=None), segment_bytes=7000))
+        self.log.set_retention(replace(inkfast.Retention(age=1e6), age=None))
+        self.assertEqual(self.log.options(), replace(options, group=None, segment_bytes=7000))
+        self.assertEqual(self.log.retention(), replace(retention, age=None))
 
     def test_connect_without_a_file(self):
         self.log.take_over().close()

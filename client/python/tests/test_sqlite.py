@@ -184,7 +184,7 @@ class SqliteTest(TestCase):
     def test_housekeeping_that_fails_is_tried_again(self):
         database = self.open()
         database.query("create table state as select 0 as data")
-        for step in ("roll", "trim_consumed"):
+        for step in ("roll", "trim"):
             first = self.log.info().first
             failing = mock.patch.object(database.log, step, side_effect=TimeoutError)
             with failing as call, self.assertLogs("sqlite_database", "WARNING"):

@@ -33,7 +33,7 @@ impl WalGc for Trimmer {
         let young = SystemTime::now().checked_sub(min_age).unwrap_or(UNIX_EPOCH);
         let trim = async {
             let young = self.log.position_at(young).await?;
-            self.log.trim_archived(needed.min(young)).await
+            self.log.trim(needed.min(young)).await
         };
         match trim.await {
             Ok(_) | Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => Ok(()),

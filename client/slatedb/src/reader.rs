@@ -86,7 +86,8 @@ impl WalReader for LogReader {
     }
 
     async fn last_wal_file_id(&self, replay_after_wal_id: u64) -> Result<u64, WalError> {
-        match self.log.end().await {
+        // A follower goes on while the writer is down, and a new writer has taken the log over before.
+        match self.log.known_end().await {
             // The file before the next one has the number of the next position.
             Ok(end) => Ok(end.max(replay_after_wal_id)),
             Err(Error::LogNotFound(_)) => Ok(replay_after_wal_id),

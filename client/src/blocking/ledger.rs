@@ -108,10 +108,10 @@ impl LedgerWriter {
         self.writer.is_closed()
     }
 
-    /// [Waits for all appends, and closes](crate::ledger::LedgerWriter::flush_and_close) the ledger. Returns its last
+    /// [Waits for all appends, and closes](crate::ledger::LedgerWriter::close) the ledger. Returns its last
     /// entry, or `None` if it is empty.
     pub fn close(&self) -> Result<Option<EntryId>, Error> {
-        self.runtime.block_on(self.writer.flush_and_close())
+        self.runtime.block_on(self.writer.close())
     }
 }
 

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use futures::TryFutureExt;
 use futures::stream::TryStreamExt;
+use inkfast_catalog::access::{Right, Subject};
 use inkfast_catalog::{CatalogError, ScanStream};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_wire::Role;
 use tokio::time::sleep;
 
 use crate::items::RESUME_DELAY;
@@ -44,6 +46,7 @@ impl Client {
     pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
         let names: BTreeSet<_> =
             self.runtime().run(self.catalog.log_names().try_collect().err_into()).await?;
+        self.runtime().run(self.catalog.check_not_rolled_back().err_into()).await?;
         Ok(names.into_iter().collect())
     }
 
@@ -68,9 +71,24 @@ impl Client {
         Ok(bookies.collect())
     }
 
+    /// Fails if the client may read no ledger of a namespace, whose list would then look empty.
+    #[doc(hidden)]
+    pub async fn check_may_list(&self, namespace: Option<&str>) -> Result<(), Error> {
+        let caller = self.certificate_name();
+        let Some(namespace) = namespace.filter(|_| caller.role == Role::Client) else {
+            return Ok(());
+        };
+        let subject = Subject::Namespace(namespace.to_owned());
+        let rules = self.catalog.access_rules().await?;
+        rules
+            .check_any(&caller.name, &[Right::Read, Right::Delete], &subject)
+            .map_err(Error::PermissionDenied)
+    }
+
     /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
-    /// from the metastore page by page. It logs a warning if it skips ledgers: those whose metadata cannot be
-    /// decoded, and in the list of a namespace those that the client may not read.
+    /// from the metastore page by page. It fails with [`Error::PermissionDenied`] if the client has no permission on the
+    /// namespace. It logs a warning if it skips ledgers: those whose metadata cannot be decoded, and in the list of the
+    /// namespace `default` the segments of logs that the client may not read.
     pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
         let ledgers = self.catalog.ledgers(namespace);
         let list = LedgerList {
@@ -94,13 +112,19 @@ impl LedgerList {
             sleep(RESUME_DELAY).await;
             self.ledgers = self.client.catalog.ledgers(self.namespace.as_deref());
         }
+        if self.last_returned.is_none() {
+            self.client.check_may_list(self.namespace.as_deref()).await?;
+        }
         loop {
             match self.ledgers.try_next().await {
                 Err(error @ CatalogError::Corrupt { .. }) => {
                     tracing::warn!(%error, "ledger skipped")
                 }
                 Err(error) => return Err(error.into()),
-                Ok(None) => return Ok(None),
+                Ok(None) => {
+                    self.client.catalog.check_not_rolled_back().await?;
+                    return Ok(None);
+                }
                 Ok(Some(metadata)) => {
                     // The listing is in ascending id order.
                     let is_new = self.last_returned.is_none_or(|last| metadata.ledger > last);

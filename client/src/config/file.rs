@@ -33,9 +33,9 @@ pub struct ClientFile {
     /// The client's deadlines. Those that are not in the file have their defaults.
     #[serde(default, deserialize_with = "deadlines")]
     deadlines: Deadlines,
-    /// Whether the `inkfast` command guards scripts as it guards a terminal. The library ignores this key.
-    #[serde(default)]
-    pub guard_scripts: bool,
+    /// This key has no effect. It is accepted because `inkfast configure` of 0.1.8 has written it.
+    #[serde(default, rename = "guard_scripts")]
+    _guard_scripts: bool,
 }
 
 impl ClientFile {
@@ -62,7 +62,7 @@ impl ClientFile {
             connections,
             loss_limit,
             deadlines,
-            guard_scripts: _,
+            _guard_scripts: _,
         } = self;
         if metastore.is_empty() {
             return Err(Error::Invalid(format!("{}: `metastore` has no address", path.display())));
@@ -86,10 +86,9 @@ impl Config {
     /// identity = "billing"           # only if the certificates have names
     /// connections = 4                # to each bookie; the default is 1
     /// loss_limit = "8%"              # only for a link that loses packets
-    /// guard_scripts = true           # only for the `inkfast` command: scripts need --yes and --force
     ///
     /// [deadlines]                    # any of the fields of `Deadlines`
-    /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d; a bare number means seconds
+    /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d
     /// ```
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
@@ -223,7 +222,7 @@ mod tests {
     #[test]
     fn each_deadline_has_a_key() {
         let text = "metastore = ['a:1']\ncerts = 'c'\n[deadlines]\n\
-                    add = '250ms'\nread = 2\nmetastore = '3s'\nquorum = '4m'\nclose = '5h'\nrecovery = '6d'";
+                    add = '250ms'\nread = '2s'\nmetastore = '3s'\nquorum = '4m'\nclose = '5h'\nrecovery = '6d'";
         let Deadlines { add, read, metastore, quorum, close, recovery } =
             parse::<ClientFile>(text).unwrap().deadlines;
         let seconds = [read, metastore, quorum, close, recovery].map(|it| it.as_secs());

@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Parses a duration: a number with the unit `ms`, `s`, `m`, `h`, `d`, `w` or `y` (365 days). A whole number
-/// without a unit means seconds. The forms `1h30m`, `1.5d`, `90min` and `7 days` work too.
+/// Parses a duration: a number with the unit `ms`, `s`, `m`, `h`, `d`, `w` or `y` (365 days). Only 0 needs
+/// no unit. The forms `1h30m`, `1.5d`, `90min` and `7 days` work too.
 ///
 /// ```
 /// use std::time::Duration;
@@ -17,14 +17,16 @@ const DAY_MS: u64 = 86_400_000;
 /// assert_eq!(inkfast::config::parse_duration("5m"), Ok(Duration::from_secs(300)));
 /// ```
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let is_bare_number = text.bytes().all(|byte| byte.is_ascii_digit());
-    let ms = if is_bare_number { term_ms(text, 1000) } else { sum_ms(text) };
+    let ms = match text {
+        "" => None,
+        "0" => Some(0),
+        _ => sum_ms(text),
+    };
     // The total in days must fit into a `u32`, so that sums of durations and times do not overflow.
     match ms {
         Some(ms) if ms / DAY_MS <= u32::MAX.into() => Ok(Duration::from_millis(ms)),
         _ => Err(format!(
-            "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h, 7d, 2w or 1y; \
-             a bare number means seconds"
+            "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h, 7d, 2w or 1y"
         )),
     }
 }
@@ -54,8 +56,8 @@ fn term_ms(number: &str, unit_ms: u64) -> Option<u64> {
         return None;
     }
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // In many countries, `1.000d` means a thousand days. Programs print three decimals only for seconds.
-    if fraction.len() == 3 && unit_ms > 1000 {
+    // In many countries, `1.000d` means a thousand days.
+    if fraction.len() == 3 && whole != "0" {
         return None;
     }
     let digits: u32 = format!("{whole}{fraction}").parse().ok()?;
@@ -78,8 +80,7 @@ fn unit_ms(unit: &str) -> Option<u64> {
     }
 }
 
-/// Deserializes the duration of a configuration key: a string for [`parse_duration`], or a number of seconds.
-/// Errors name the key.
+/// Deserializes the duration of a configuration key: a string for [`parse_duration`]. Errors name the key.
 pub fn read_duration<'de, D: Deserializer<'de>>(key: &str, from: D) -> Result<Duration, D::Error> {
     let value = match toml::Value::deserialize(from)? {
         toml::Value::String(text) => text,
@@ -97,7 +98,7 @@ mod tests {
         for (text, ms) in [
             ("250ms", 250),
             ("30s", 30_000),
-            ("30", 30_000),
+            ("0.250s", 250),
             ("0", 0),
             ("5m", 300_000),
             ("2w", 14 * DAY_MS),
@@ -123,14 +124,16 @@ mod tests {
             "+1",
             "1.5",
             "1,5s",
+            "7",
             "1.000d",
+            "604.800s",
             "0.1ms",
             "1h30",
             "1m2d",
             "1y6m",
             "5S",
             "5sm",
-            "4294967296",
+            "4294967296s",
             "soon",
         ] {
             let error = parse_duration(text).unwrap_err();

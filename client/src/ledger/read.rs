@@ -4,8 +4,8 @@
 //! entries: a [`range`] read requests confirmed entries from the bookies in turn, and a [`tail`] has the
 //! bookies push entries as they are written. [`open_end`] finds where a read of an open ledger ends.
 
-pub(crate) use open_end::EndSearch;
 pub use open_end::ReadEnd;
+pub(crate) use open_end::{EndSearch, advice_on_doubt};
 pub use reader::LedgerReader;
 
 mod delivery;

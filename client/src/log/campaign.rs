@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use inkfast_catalog::access::Right;
+use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::Backoff;
 
@@ -28,6 +29,9 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
 ///
 /// Retryable errors are logged and retried, such as too few bookies. It fails only if retrying cannot help, for
 /// example with [`Error::Sealed`] or [`Error::PermissionDenied`]. Drop it to give up.
+///
+/// It creates the log if there is none. But once it has seen the log, it fails with [`Error::LogDeleted`] if that is
+/// deleted or replaced, so that a standby does not become the leader of an empty log.
 ///
 /// ```
 /// # use inkfast_testing::Cluster;
@@ -54,14 +58,14 @@ pub struct Campaign {
 impl Campaign {
     pub(super) const fn new(log: Log, announcement: Bytes) -> Self {
         let announcement = Some(announcement);
-        let conditions = Conditions { is_campaign: true, only_existing: false };
+        let conditions = Conditions { is_campaign: true, only_existing: false, seen_log: None };
         let request = Request { announcement, lease: None, conditions, after: None };
         Self { log, request, running: None }
     }
 
     /// Fails with [`Error::LogNotFound`] instead of creating the log, also if the log is deleted during the wait.
     ///
-    /// Use it once the program has seen its log. Otherwise a standby replaces a deleted log with an empty one at once.
+    /// Use it if the program has seen its log before this campaign, for example as its leader.
     pub const fn only_existing(mut self) -> Self {
         self.request.conditions.only_existing = true;
         self
@@ -96,11 +100,11 @@ impl fmt::Debug for Campaign {
 }
 
 /// Repeats the takeover until it wins, or fails with an error that is not retryable.
-async fn run(log: &Log, request: Request) -> Result<LogWriter, Error> {
+async fn run(log: &Log, mut request: Request) -> Result<LogWriter, Error> {
     request.check()?;
     let mut backoff = BACKOFF;
     loop {
-        match take_vacant_log(log, request.clone()).await {
+        match take_vacant_log(log, &mut request).await {
             // Another candidate has won, or the leader has announced itself again. Wait for the next vacancy.
             Err(error) if error.is_fenced() => {}
             Err(error) if error.is_retryable() => {
@@ -113,18 +117,23 @@ async fn run(log: &Log, request: Request) -> Result<LogWriter, Error> {
     }
 }
 
-async fn take_vacant_log(log: &Log, request: Request) -> Result<LogWriter, Error> {
-    log.client.runtime().run(until_vacant(log)).await?;
-    request.run(log.clone()).await
+async fn take_vacant_log(log: &Log, request: &mut Request) -> Result<LogWriter, Error> {
+    log.client.runtime().run(until_vacant(log, &mut request.conditions.seen_log)).await?;
+    request.clone().run(log.clone()).await
 }
 
-/// Waits until the log may have no leader.
-async fn until_vacant(Log { client, name, .. }: &Log) -> Result<(), Error> {
+/// Waits until the log may have no leader. Stores the id of the first log that it finds in `seen_log`.
+async fn until_vacant(log: &Log, seen_log: &mut Option<LedgerId>) -> Result<(), Error> {
+    let Log { client, name, .. } = log;
     check_name(name).map_err(Error::Invalid)?;
     // A new subscription starts with the current state, even if that equals the state of the last attempt.
     let mut vacancy = client.catalog().subscribe_to_vacancy(name);
     loop {
         let is_vacant = client.while_permitted(name, vacancy.next().err_into()).await?;
+        if seen_log.is_none() {
+            let found = client.catalog().log(name).await?;
+            *seen_log = found.filter(|found| !found.value.deleting).map(|found| found.value.id);
+        }
         if is_vacant {
             return Ok(());
         }

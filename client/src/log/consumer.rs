@@ -80,7 +80,7 @@ impl Consumer {
 
             let position = match start {
                 Start::Beginning => known.value.first(),
-                Start::End => log.end().await?,
+                Start::End => log.known_end().await?,
             };
             // Create the cursor at once, so that retention keeps the consumer's records, and so that a consumer that
             // restarts before its first commit begins at the same position.
@@ -233,7 +233,7 @@ impl Consumer {
         async move {
             // Fail if the log was deleted, even if another log has its name now.
             log.client.runtime().run(log.metadata_of(id)).await?;
-            Ok(log.end().await?.saturating_sub(position))
+            Ok(log.known_end().await?.saturating_sub(position))
         }
     }
 }

@@ -3,7 +3,7 @@
 use inkfast_protocol::EntryId;
 use inkfast_protocol::log::{LogError, Segment};
 
-use super::records::{open_segment, warn_of_incomplete_read};
+use super::records::{incomplete, open_segment};
 use super::{Log, Record, repeat_if_trimmed};
 use crate::Error;
 use crate::ledger::LedgerReader;
@@ -13,9 +13,9 @@ impl Log {
     /// trimmed to its end. It looks past empty segments. It also looks past gaps, such as the one after a restore, but
     /// then logs a warning, because later records may have been lost there. It does not read the archive.
     ///
-    /// A new writer uses it to resume exactly once. Call it after the [takeover](Self::take_over): before, the last
-    /// records of a crashed writer may be missing, and then a warning is logged. Fails with [`Error::Restoring`] while
-    /// the log is being restored from an archive.
+    /// A new writer uses it to resume exactly once. Call it after the [takeover](Self::take_over): before, it may fail
+    /// with [`Error::Incomplete`] if the previous writer has crashed. Fails with [`Error::Restoring`] while the
+    /// log is being restored from an archive.
     pub async fn last(&self) -> Result<Option<Record>, Error> {
         self.client.runtime().run(repeat_if_trimmed(|| find(self))).await
     }
@@ -27,6 +27,8 @@ async fn find(log: &Log) -> Result<Option<Record>, Error> {
         return Err(log.error(LogError::Restoring));
     }
 
+    log.client.catalog().check_not_rolled_back().await?;
+
     let mut last = None;
     let mut has_passed_gap = false;
     for segment in metadata.value.segments.iter().rev() {
@@ -37,7 +39,7 @@ async fn find(log: &Log) -> Result<Option<Record>, Error> {
         };
         let end = reader.last_to_read().await?;
         if end.may_be_incomplete {
-            warn_of_incomplete_read(log);
+            return Err(incomplete(log));
         }
         has_passed_gap |=
             end.last.is_some_and(|entry| reader.metadata().lost_entries().contains(entry));

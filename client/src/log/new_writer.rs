@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::announcer::Announcer;
 use super::next_ledger::{prepare_ledger, prepare_next};
 use super::operations::{Plain, Responder, recover};
-use super::options::Inherited;
+use super::options::{Chosen, Inherited};
 use super::reachability;
 use super::times::LastSegment;
 use super::{Log, LogOptions, LogWriter};
@@ -30,6 +30,8 @@ pub(super) struct Conditions {
     pub(super) is_campaign: bool,
     /// Whether the takeover fails with [`Error::LogNotFound`] instead of creating the log.
     pub(super) only_existing: bool,
+    /// The id of the log that a campaign has seen. It fails with [`Error::LogDeleted`] once that log is gone.
+    pub(super) seen_log: Option<LedgerId>,
 }
 
 /// A takeover in progress.
@@ -37,7 +39,7 @@ pub(super) struct NewWriter {
     turn: Turn,
     announcer: Option<Announcer>,
     conditions: Conditions,
-    /// The options in force: those of the handle, or else the stored ones.
+    /// The options in force: the stored ones, with the changes of the handle.
     options: LogOptions,
     /// What is logged about the options if the takeover succeeds.
     warning: Option<String>,
@@ -112,30 +114,37 @@ impl NewWriter {
         let live = stored.as_ref().filter(|stored| !stored.value.deleting);
         // A takeover creates the log only after a read has found none. If the log is deleted after this read, the
         // commit conflicts, and the takeover reads the log again.
+        if stored.is_none() {
+            log.client.catalog().check_absence_of_log().await?;
+        }
         if live.is_none() && self.conditions.only_existing {
             return Err(log.error(LogError::NotFound));
+        }
+        if let Some(seen) = self.conditions.seen_log
+            && live.is_none_or(|live| live.value.id != seen)
+        {
+            return Err(Error::LogDeleted(log.name.to_string()));
         }
 
         self.reserved = None;
         self.last = stored.as_ref().map(|stored| LastSegment::new(&stored.value));
         self.predecessor = live.map(|live| live.value.epoch);
+        // The takeover stores a mix of the given and the stored options, so it must not overwrite newer ones.
+        self.details.options_unchanged = match live {
+            Some(live) if !log.options.gives_nothing() => {
+                Some(log.client.catalog().options_unchanged(live.value.id).await?)
+            }
+            _ => None,
+        };
         let inherited = match live {
             Some(live) => log.read_inherited_options(&live.value).await?,
             None => Inherited::default(),
         };
 
-        match log.options {
-            Some(given) => {
-                self.options = given;
-                self.warning = None;
-                self.details.options = inherited.options_to_store(given, log);
-            }
-            None => {
-                self.options = inherited.options;
-                self.warning = inherited.warning(log);
-                self.details.options = None;
-            }
-        }
+        let Chosen { options, to_store, warning } = inherited.choose(log);
+        self.options = options;
+        self.warning = warning;
+        self.details.options = to_store;
         Ok(LogResponse::Log(stored))
     }
 

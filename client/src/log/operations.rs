@@ -39,7 +39,13 @@ impl Responder for Plain<'_> {
     async fn respond(&mut self, log: &Log, request: &LogRequest) -> Result<LogResponse, Error> {
         let catalog = log.client.catalog();
         Ok(match request {
-            LogRequest::ReadLog => LogResponse::Log(catalog.log(&log.name).await?),
+            LogRequest::ReadLog => {
+                let stored = catalog.log(&log.name).await?;
+                if stored.is_none() {
+                    catalog.check_absence_of_log().await?;
+                }
+                LogResponse::Log(stored)
+            }
             LogRequest::ReadLedgers(ledgers) => {
                 let stored = read_ledgers(log, ledgers).await?;
                 // The response omits the ledgers that were deleted.

@@ -7,7 +7,7 @@ use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::Right;
 use inkfast_catalog::settings::StoredOptions;
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{Group, Placement, Replication};
+use inkfast_protocol::{Group, Placement, Replication, ReplicationChange};
 
 use super::Log;
 use crate::Error;
@@ -15,9 +15,10 @@ use crate::placement::Rule;
 
 /// Options for how a writer stores records.
 ///
-/// A takeover [with options](Log::with_options) stores them with the log, and one without uses the stored ones. It logs
-/// a warning if their replication is less than the default, unless that was [set explicitly](Log::set_options).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// They are stored with the log. A takeover [with options](Log::with_options) and [`Log::set_options`] change only the
+/// settings that were set here, so the defaults apply only to a new log. A takeover logs a warning if it inherits a
+/// replication that is less than the default, unless that was set with `set_options`.
+#[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LogOptions {
     /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
@@ -37,6 +38,32 @@ pub struct LogOptions {
     /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.
     /// The first time, a writer waits for between half and all of it, so that many logs do not roll together.
     pub segment_age: Duration,
+    given: Given,
+}
+
+/// The settings whose setter was called. A field that differs from its default counts as given too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Given {
+    replication: ReplicationChange,
+    strict_racks: bool,
+    survive_rack_loss: bool,
+    group: bool,
+    segment_bytes: bool,
+    segment_age: bool,
+}
+
+impl PartialEq for LogOptions {
+    fn eq(&self, other: &Self) -> bool {
+        let values = |it: &Self| (it.rule(), it.segment_bytes, it.segment_age);
+        values(self) == values(other)
+    }
+}
+
+impl Eq for LogOptions {}
+
+/// Returns a setting if it was given or differs from its default, and otherwise the stored one.
+fn given_or<T: PartialEq>(is_given: bool, value: T, default: T, stored: T) -> T {
+    if is_given || value != default { value } else { stored }
 }
 
 impl Default for LogOptions {
@@ -48,6 +75,7 @@ impl Default for LogOptions {
             group: None,
             segment_bytes: 1 << 30,
             segment_age: Duration::from_secs(60 * 60),
+            given: Given::default(),
         }
     }
 }
@@ -55,38 +83,86 @@ impl Default for LogOptions {
 impl LogOptions {
     /// Sets the ensemble size, write quorum and ack quorum.
     #[must_use]
-    pub const fn with_replication(self, replication: Replication) -> Self {
+    pub const fn with_replication(mut self, replication: Replication) -> Self {
+        self.given.replication = ReplicationChange::to(replication);
         Self { replication, ..self }
+    }
+
+    /// Sets some of the ensemble size, the write quorum and the ack quorum.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_replication_change(mut self, change: ReplicationChange) -> Self {
+        self.given.replication = change;
+        Self { replication: change.apply(Replication::DEFAULT), ..self }
     }
 
     /// Sets whether it is an error if all replicas of some record would be in one rack.
     #[must_use]
-    pub const fn with_strict_racks(self, strict_racks: bool) -> Self {
+    pub const fn with_strict_racks(mut self, strict_racks: bool) -> Self {
+        self.given.strict_racks = true;
         Self { strict_racks, ..self }
     }
 
     /// Sets whether it is an error if one rack would have an ack quorum of some record.
     #[must_use]
-    pub const fn with_survive_rack_loss(self, survive_rack_loss: bool) -> Self {
+    pub const fn with_survive_rack_loss(mut self, survive_rack_loss: bool) -> Self {
+        self.given.survive_rack_loss = true;
         Self { survive_rack_loss, ..self }
     }
 
     /// Sets the group of the bookies that store the log.
     #[must_use]
-    pub fn with_group(self, group: impl Into<Option<Group>>) -> Self {
+    pub fn with_group(mut self, group: impl Into<Option<Group>>) -> Self {
+        self.given.group = true;
         Self { group: group.into(), ..self }
     }
 
     /// Sets the size at which the writer starts a new segment.
     #[must_use]
-    pub const fn with_segment_bytes(self, segment_bytes: u64) -> Self {
+    pub const fn with_segment_bytes(mut self, segment_bytes: u64) -> Self {
+        self.given.segment_bytes = true;
         Self { segment_bytes, ..self }
     }
 
     /// Sets the age at which the writer starts a new segment.
     #[must_use]
-    pub const fn with_segment_age(self, segment_age: Duration) -> Self {
+    pub const fn with_segment_age(mut self, segment_age: Duration) -> Self {
+        self.given.segment_age = true;
         Self { segment_age, ..self }
+    }
+
+    /// Returns the stored options with the settings that are given here. In the result, all settings count as given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn over(self, stored: Self) -> Self {
+        let (given, default) = (self.given, Self::default());
+        // The field differs from the change only if the program has assigned it.
+        let replication = given_or(
+            false,
+            self.replication,
+            given.replication.apply(default.replication),
+            given.replication.apply(stored.replication),
+        );
+        macro_rules! merged {
+            ($field:ident) => {
+                given_or(given.$field, self.$field, default.$field, stored.$field)
+            };
+        }
+        self.with_replication(replication)
+            .with_strict_racks(merged!(strict_racks))
+            .with_survive_rack_loss(merged!(survive_rack_loss))
+            .with_group(merged!(group))
+            .with_segment_bytes(merged!(segment_bytes))
+            .with_segment_age(merged!(segment_age))
+    }
+
+    fn gives_replication(&self) -> bool {
+        self.given.replication != ReplicationChange::default()
+            || self.replication != Replication::DEFAULT
+    }
+
+    pub(super) fn gives_nothing(&self) -> bool {
+        self.given == Given::default() && *self == Self::default()
     }
 
     /// Returns what the ensembles of new segments must satisfy.
@@ -133,17 +209,17 @@ impl LogOptions {
 }
 
 impl Log {
-    /// Sets the options for takeovers from this handle. A takeover stores them with the log, and replaces all
-    /// earlier ones.
+    /// Sets the options for takeovers from this handle. A takeover stores them with the log. Settings that are not set
+    /// in `options` keep their stored values.
     #[must_use]
     pub fn with_options(self, options: LogOptions) -> Self {
-        Self { options: Some(options), ..self }
+        Self { options, ..self }
     }
 
     /// Returns the stored options, which a takeover without [options](Self::with_options) uses. If the log has
     /// none, these are the defaults with the replication and the placement of its last segment.
     pub async fn options(&self) -> Result<LogOptions, Error> {
-        Ok(self.inherited().await?.options)
+        Ok(LogOptions::default().over(self.inherited().await?.options))
     }
 
     /// Returns the warning for a takeover that does not choose its replication, if there is one.
@@ -157,28 +233,23 @@ impl Log {
         self.client.runtime().run(read).await
     }
 
-    /// Stores the options for later takeovers. The current writer keeps its own, and existing segments do not
-    /// change. Requires the permission to write the log.
+    /// Changes the options for later takeovers. Settings that are not set in `options` keep their stored values. The
+    /// current writer keeps its own options, and existing segments do not change. Requires the permission to write the log.
     pub async fn set_options(&self, options: LogOptions) -> Result<(), Error> {
-        let is_replication_set = true;
-        self.store_options(options, is_replication_set).await
-    }
-
-    /// Like [`set_options`](Self::set_options). `is_replication_set` says whether the replication was chosen
-    /// explicitly, which turns off the warning about a replication below the default.
-    #[doc(hidden)]
-    pub async fn store_options(
-        &self,
-        options: LogOptions,
-        is_replication_set: bool,
-    ) -> Result<(), Error> {
-        options.rule().check()?;
-        let stored = options.to_stored(self, is_replication_set);
+        let catalog = self.client.catalog();
         let store = async {
             let mut log = self.metadata().await?;
             loop {
-                match self.client.catalog().set_options(&log, &stored).await {
-                    // The log has changed since it was read. Retry, unless another log has its name now.
+                let options_unchanged = catalog.options_unchanged(log.value.id).await?;
+                let inherited = self.read_inherited_options(&log.value).await?;
+                let merged = options.over(inherited.options);
+                merged.rule().check()?;
+                // If takeovers warn about the inherited replication, a change of other options must not mark it as chosen.
+                let is_replication_set =
+                    options.gives_replication() || inherited.warning(self).is_none();
+                let stored = merged.to_stored(self, is_replication_set);
+                match catalog.set_options(&log, options_unchanged, &stored).await {
+                    // The log or its options have changed since they were read. Retry, unless another log has its name now.
                     Err(CatalogError::Conflict { .. }) => {
                         log = self.metadata_of(log.value.id).await?
                     }
@@ -189,7 +260,7 @@ impl Log {
         self.with_permission_hint(&[Right::Write], self.client.runtime().run(store)).await
     }
 
-    /// Reads the options for a takeover that is given none. These are the stored options, or else the defaults with the
+    /// Reads the options that a takeover starts from. These are the stored options, or else the defaults with the
     /// replication and placement of the last ledger, if that still exists.
     pub(super) async fn read_inherited_options(
         &self,
@@ -210,28 +281,41 @@ impl Log {
     }
 }
 
-/// The options that a takeover inherits from the log if the caller has given none.
+/// The options that a takeover inherits from the log.
 #[derive(Default)]
 pub(super) struct Inherited {
-    pub(super) options: LogOptions,
+    options: LogOptions,
     is_stored: bool,
     is_replication_set: bool,
 }
 
+/// The options of one takeover.
+pub(super) struct Chosen {
+    pub(super) options: LogOptions,
+    /// What the takeover stores; none if it changes nothing.
+    pub(super) to_store: Option<StoredOptions>,
+    /// What is logged if the takeover succeeds.
+    pub(super) warning: Option<String>,
+}
+
 impl Inherited {
-    /// Returns what a takeover with these options stores; none if they are stored already.
-    pub(super) fn options_to_store(&self, given: LogOptions, log: &Log) -> Option<StoredOptions> {
-        if self.is_stored && given == self.options {
-            return None;
-        }
+    /// Applies the options of a handle.
+    pub(super) fn choose(&self, log: &Log) -> Chosen {
+        let options = log.options.over(self.options);
+        let is_unchanged =
+            log.options.gives_nothing() || (self.is_stored && options == self.options);
         let is_replication_set =
-            self.is_replication_set && given.replication == self.options.replication;
-        Some(given.to_stored(log, is_replication_set))
+            self.is_replication_set && options.replication == self.options.replication;
+        Chosen {
+            options,
+            to_store: (!is_unchanged).then(|| options.to_stored(log, is_replication_set)),
+            warning: self.warning(log).filter(|_| !log.options.gives_replication()),
+        }
     }
 
     /// Returns a warning if an earlier takeover has left less than the default replication. A replication that was set
     /// explicitly gets no warning.
-    pub(super) fn warning(&self, log: &Log) -> Option<String> {
+    fn warning(&self, log: &Log) -> Option<String> {
         let inherited = self.options.replication;
         let default = Replication::DEFAULT;
         let is_below_default = inherited.write_quorum() < default.write_quorum()

@@ -17,9 +17,9 @@ use super::first_new;
 use super::read_ahead::ReadAhead;
 use super::record::Record;
 use super::segment_end::{Continuation, Reached, decide};
-use crate::items::{IncompleteFlag, RESUME_DELAY, bounds};
+use crate::items::{RESUME_DELAY, bounds};
 use crate::ledger::LedgerReader;
-use crate::ledger::read::{EndSearch, ReadEnd};
+use crate::ledger::read::{EndSearch, ReadEnd, advice_on_doubt};
 use crate::{Error, Items};
 
 /// A stream of a log's records.
@@ -75,7 +75,6 @@ struct Scan {
     ahead: ReadAhead,
     /// The records that are read from the archive in place of a segment, or of a part of one.
     archived: Option<ArchivedRecords>,
-    incomplete: IncompleteFlag,
 }
 
 /// A segment that is being read.
@@ -107,7 +106,6 @@ impl Scan {
     /// Returns the stream of the records from `next` up to the position `end`, or up to `limit` if that is lower.
     /// Without an `end`, the stream is a tail.
     fn start(chain: Chain, next: Next, end: Option<u64>, limit: u64) -> Records {
-        let incomplete = IncompleteFlag::default();
         let scan = Self {
             log: chain.cached(),
             chain,
@@ -118,7 +116,6 @@ impl Scan {
             segment: None,
             ahead: ReadAhead::default(),
             archived: None,
-            incomplete: incomplete.clone(),
         };
 
         let batches = Items::resuming(scan, |mut scan, has_failed| async move {
@@ -136,7 +133,7 @@ impl Scan {
             (scan, batch)
         });
         // The scan reads batches, but the caller gets single records.
-        batches.split(Vec::into_iter).reporting(incomplete)
+        batches.split(Vec::into_iter)
     }
 
     /// Returns the next batch of records, from the archive or from a segment; none at the end of the read. `has_failed`
@@ -220,7 +217,7 @@ impl Scan {
     /// If the segment has no such record, `decide` says whether the read ends, fails, waits or tries again.
     async fn try_open_segment(&mut self) -> Result<Opened, Error> {
         if let Next::End = self.next {
-            self.next = match self.chain.log.end().await {
+            self.next = match self.chain.log.known_end().await {
                 Ok(end) => Next::At(end),
                 Err(Error::LogNotFound(_) | Error::Restoring(_)) => Next::FirstNew,
                 Err(error) => return Err(error),
@@ -286,11 +283,10 @@ impl Scan {
 
         let is_tail = end.is_none();
         match decide(Reached { log, is_current, index, closed_at, position, is_tail }) {
+            Continuation::End if is_end_in_doubt => return Err(incomplete(&self.chain.log)),
             Continuation::End => {
-                if is_end_in_doubt {
-                    self.incomplete.store(true);
-                    warn_of_incomplete_read(&self.chain.log);
-                }
+                // A metastore that was rolled back may lack later segments.
+                self.chain.log.client.catalog().check_not_rolled_back().await?;
                 return Ok(Opened::End);
             }
             Continuation::Gap(Range { start: from, end: to }) => {
@@ -416,6 +412,10 @@ impl Scan {
             return Err(inkfast_metastore::Error::Unavailable { why }.into());
         }
 
+        if stored.is_none() {
+            client.catalog().check_absence_of_log().await?;
+        }
+
         // If the log has changed, a trim may explain the missing ledger, so it no longer counts as deleted directly.
         if Some(version) == known {
             self.deleted = missing_ledger;
@@ -482,15 +482,11 @@ async fn entries(
     }
 }
 
-/// Logs the warning of a read that has reached an end which may be incomplete.
-pub(super) fn warn_of_incomplete_read(log: &Log) {
-    let advice = recovery_advice(log);
-    tracing::warn!(log = %log.name, "the read may have omitted confirmed records: {advice}");
-}
-
-pub(super) fn recovery_advice(log: &Log) -> String {
+/// Returns the error of a call that has reached an end which confirmed records may follow.
+pub(super) fn incomplete(log: &Log) -> Error {
     let command = CommandLine::new("log roll").arg(log.name());
-    format!("if the writer has crashed, `take_over` or `{command}` recovers them")
+    let advice = advice_on_doubt(log.client.connections(), "take_over", &command);
+    Error::Incomplete(format!("log {} may have further confirmed records: {advice}", log.name))
 }
 
 /// Where a read of a log ends.

@@ -36,7 +36,7 @@ impl Log {
         if replaced.is_none() {
             check_new_name(&self.name).map_err(Error::Invalid)?;
         }
-        let options = self.options.unwrap_or_default();
+        let options = self.options;
 
         // A log needs a segment, so it starts with an empty, closed ledger. That ledger's id is also the log's id.
         let PreparedLedger { mut metadata, unwritable } =

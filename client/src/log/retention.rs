@@ -24,6 +24,8 @@ use crate::{ClientName, Error};
 /// they keep the records that a [cursor](Log::cursor) has not passed. Segments end at a quarter of each limit, also
 /// if the writer is idle or gone.
 ///
+/// [`Log::set_retention`] changes only the settings that were set here.
+///
 /// ```
 /// # use std::time::Duration;
 /// # use inkfast::Retention;
@@ -38,7 +40,7 @@ use crate::{ClientName, Error};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Retention {
     /// Records older than this are deleted. Age counts from the close of a record's segment, by the bookies'
@@ -50,7 +52,26 @@ pub struct Retention {
     pub ignores_cursors: bool,
     /// The archiver that must have copied a record before it is deleted, even if cursors are ignored.
     pub archived_by: Option<ClientName>,
+    given: Given,
 }
+
+/// The settings that replace the stored ones even if they have their default values.
+#[derive(Clone, Copy, Debug, Default)]
+struct Given {
+    age: bool,
+    bytes: bool,
+    ignores_cursors: bool,
+    archived_by: bool,
+}
+
+impl PartialEq for Retention {
+    fn eq(&self, other: &Self) -> bool {
+        let values = |it: &Self| (it.age, it.bytes, it.ignores_cursors, it.archived_by);
+        values(self) == values(other)
+    }
+}
+
+impl Eq for Retention {}
 
 /// What a retention policy does to a log at one moment. Ages are estimated with the caller's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,28 +116,83 @@ impl Retention {
 
     /// Sets whether records are deleted even if a cursor has not passed them.
     #[must_use]
-    pub const fn with_ignored_cursors(self, ignores_cursors: bool) -> Self {
+    pub const fn with_ignored_cursors(mut self, ignores_cursors: bool) -> Self {
+        self.given.ignores_cursors = true;
         Self { ignores_cursors, ..self }
     }
 
     /// Deletes only the records that the client with this name has copied with `inkfast archive copy`. Until it
     /// has begun, nothing is deleted. Without an age or a size, the policy deletes nothing itself, and only holds
-    /// [`Log::trim_consumed`] back.
+    /// [`Log::trim`] back.
     #[must_use]
     pub const fn with_archiver(self, archiver: ClientName) -> Self {
         Self { archived_by: Some(archiver), ..self }
     }
 
-    /// Decodes a stored policy.
+    /// Removes the limit of age.
+    #[must_use]
+    pub const fn without_age(mut self) -> Self {
+        self.given.age = true;
+        Self { age: None, ..self }
+    }
+
+    /// Removes the limit of size.
+    #[must_use]
+    pub const fn without_bytes(mut self) -> Self {
+        self.given.bytes = true;
+        Self { bytes: None, ..self }
+    }
+
+    /// Stops waiting for an archiver.
+    #[must_use]
+    pub const fn without_archiver(mut self) -> Self {
+        self.given.archived_by = true;
+        Self { archived_by: None, ..self }
+    }
+
+    /// Returns the stored policy with the settings that are given here. A policy without any setting removes the stored
+    /// one.
+    fn over(self, stored: Self) -> Result<Self, Error> {
+        let given = Given {
+            age: self.given.age || self.age.is_some(),
+            bytes: self.given.bytes || self.bytes.is_some(),
+            ignores_cursors: self.given.ignores_cursors || self.ignores_cursors,
+            archived_by: self.given.archived_by || self.archived_by.is_some(),
+        };
+        if !(given.age || given.bytes || given.archived_by) {
+            if given.ignores_cursors {
+                let why = "`ignores_cursors` needs a limit in the same call; to remove the policy, pass one without any setting";
+                return Err(Error::Invalid(why.to_owned()));
+            }
+            return Ok(self);
+        }
+        let source = |is_given| if is_given { self } else { stored };
+        Ok(Self {
+            age: source(given.age).age,
+            bytes: source(given.bytes).bytes,
+            ignores_cursors: source(given.ignores_cursors).ignores_cursors,
+            archived_by: source(given.archived_by).archived_by,
+            given: stored.given,
+        })
+    }
+
+    /// Decodes a stored policy, in which all settings count as given.
     #[doc(hidden)]
     pub fn of_message(message: &LogRetention) -> Result<Self, Error> {
         let Limits { age_ms, bytes, ignores_cursors, archiver } = message.limits();
         let archived_by = archiver.map(str::parse).transpose()?;
-        Ok(Self { age: age_ms.map(Duration::from_millis), bytes, ignores_cursors, archived_by })
+        let given = Given { age: true, bytes: true, ignores_cursors: true, archived_by: true };
+        Ok(Self {
+            age: age_ms.map(Duration::from_millis),
+            bytes,
+            ignores_cursors,
+            archived_by,
+            given,
+        })
     }
 
     fn to_message(self, log: &Log) -> LogRetention {
-        let Self { age, bytes, ignores_cursors, archived_by } = self;
+        let Self { age, bytes, ignores_cursors, archived_by, .. } = self;
         let age_ms = age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let archiver = archived_by.as_ref().map(ClientName::as_str);
         LogRetention::new(&log.name, Limits { age_ms, bytes, ignores_cursors, archiver })
@@ -124,8 +200,9 @@ impl Retention {
 }
 
 impl Log {
-    /// Sets the log's retention policy. The default policy keeps records forever. Requires the permission to
-    /// delete the log.
+    /// Changes the log's retention policy. Settings that are not set in `retention` keep their stored values, but
+    /// `Retention::default()` removes the policy, so that records are kept forever. Requires the permission to delete
+    /// the log.
     ///
     /// Once the call returns, the previous policy deletes nothing more. A policy never applies to a later log with the
     /// same name.
@@ -167,10 +244,13 @@ impl Log {
         let store = async {
             let mut log = self.metadata().await?;
             let original_id = log.value.id;
-            let policy = retention.to_message(self);
-            // A conflict with a change of the log is retried. Another id means that it was deleted and created again.
+            // A conflict with a change of the log or the policy is retried. Another id means that it was deleted and created again.
             while log.value.id == original_id {
-                match self.client.catalog().set_retention(&log, &policy).await {
+                let catalog = self.client.catalog();
+                let (stored, unchanged) =
+                    catalog.retention_or_default(&self.name, original_id).await?;
+                let policy = retention.over(Retention::of_message(&stored)?)?.to_message(self);
+                match catalog.set_retention(&log, unchanged, &policy).await {
                     Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
                     outcome => return Ok(outcome?),
                 }
@@ -190,8 +270,10 @@ impl Log {
         self.client.runtime().run(read).await
     }
 
-    /// Returns what a policy would delete now, and which cursor would hold it back. Changes nothing.
+    /// Returns what would be deleted now after [`set_retention`](Self::set_retention) with this policy, and which cursor
+    /// would hold it back. Changes nothing.
     pub async fn retention_status(&self, retention: Retention) -> Result<RetentionStatus, Error> {
+        let retention = retention.over(self.retention().await?)?;
         self.client.runtime().run(self.estimate(retention)).await
     }
 

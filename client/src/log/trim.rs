@@ -14,16 +14,7 @@ use crate::Error;
 /// How often a trim is decided again, because the policy or a cursor has changed.
 const TRIES_MAX: usize = 10;
 
-/// Whose records a trim keeps.
-#[derive(Clone, Copy)]
-enum KeptFor {
-    /// Every consumer and every archiver.
-    AllCursors,
-    /// The archiver that the log's policy names, if it names one.
-    NamedArchiver,
-}
-
-/// What keeps the records of a log from [`Log::trim_consumed`].
+/// What keeps the records of a log from [`Log::trim`].
 pub struct Holders {
     /// The name and the position of the slowest cursor, or of an archiver without one.
     pub slowest: Option<(String, u64)>,
@@ -48,7 +39,8 @@ impl Holders {
 
 impl Log {
     /// Deletes the records before a position that no consumer and no archiver needs, in whole segments. Returns the
-    /// first remaining position. Use it after a snapshot.
+    /// first remaining position, which may be lower than `before`. To delete the current segment too, [roll](Self::roll)
+    /// the log first.
     ///
     /// The trim stops at the slowest [cursor](Self::cursors), including those of archives. One that is created or moved
     /// back during the call may come too late. If the log's policy [names an archiver](super::Retention::with_archiver),
@@ -65,71 +57,56 @@ impl Log {
     /// writer.append("an old change").await?.await?;
     /// let begin = log.roll().await?; // a trim deletes only whole segments
     /// writer.append("the whole state").await?.await?;
-    /// assert_eq!(log.trim_consumed(begin).await?, begin);
+    /// assert_eq!(log.trim(begin).await?, begin);
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn trim_consumed(&self, before: u64) -> Result<u64, Error> {
-        let trim = async { self.trim_consumed_of(self.metadata().await?.value.id, before).await };
+    pub async fn trim(&self, before: u64) -> Result<u64, Error> {
+        let trim = async { self.trim_of(self.metadata().await?.value.id, before).await };
         self.with_permission_hint(&[Right::Delete], self.client.runtime().run(trim)).await
     }
 
-    /// Deletes the records before a position, in whole segments. Returns the first remaining position, which
-    /// may be lower than `before`. To delete the current segment too, [roll](Self::roll) the log first.
-    ///
-    /// Cursors do not hold this trim back, so it can leave a hole in an archive. [`trim_consumed`](Self::trim_consumed)
-    /// waits for them.
-    pub async fn trim(&self, before: u64) -> Result<u64, Error> {
-        self.with_permission_hint(&[Right::Delete], run(self, Trim::new(before)))
-            .await?
-            .map_err(|error| self.error(error))
+    /// The same as [`trim`](Self::trim).
+    pub async fn trim_consumed(&self, before: u64) -> Result<u64, Error> {
+        self.trim(before).await
     }
 
-    /// Deletes the segments whose records all have a [time](super::Record::time) before `time`, like
-    /// [`trim`](Self::trim).
+    /// Like [`trim`](Self::trim), for the segments whose records all have a [time](super::Record::time) before `time`.
     ///
     /// A client that may not read the log keeps a segment unless the next one was created before `time`.
     pub async fn trim_older(&self, time: SystemTime) -> Result<u64, Error> {
         let trim = async {
             let (known, before) = self.older_than(time).await?;
-            run(self, Trim::of(known.value.id, before)).await
-        };
-        self.with_permission_hint(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
-    }
-
-    /// Like [`trim`](Self::trim), but keeps the records that are not archived yet if the log's policy names an
-    /// archiver. Such a log is not trimmed while retention is paused. The cursors of consumers do not hold it back.
-    #[doc(hidden)]
-    pub async fn trim_archived(&self, before: u64) -> Result<u64, Error> {
-        let trim = async {
-            let id = self.metadata().await?.value.id;
-            self.trim_unneeded(id, before, KeptFor::NamedArchiver).await
+            self.trim_of(known.value.id, before).await
         };
         self.with_permission_hint(&[Right::Delete], self.client.runtime().run(trim)).await
     }
 
-    /// Like [`trim_consumed`](Self::trim_consumed), for the log with this id.
-    #[doc(hidden)]
-    pub async fn trim_consumed_of(&self, id: LedgerId, before: u64) -> Result<u64, Error> {
-        self.trim_unneeded(id, before, KeptFor::AllCursors).await
+    /// Like [`trim`](Self::trim), but also deletes records that a consumer or an archiver has not read. The consumer then
+    /// fails with [`Error::Trimmed`], and the archive has a hole.
+    pub async fn trim_forced(&self, before: u64) -> Result<u64, Error> {
+        self.with_permission_hint(&[Right::Delete], run(self, Trim::new(before)))
+            .await?
+            .map_err(|error| self.error(error))
     }
 
-    /// Trims as far as the holders allow, provided that they have not changed since they were read.
-    async fn trim_unneeded(
-        &self,
-        id: LedgerId,
-        before: u64,
-        kept_for: KeptFor,
-    ) -> Result<u64, Error> {
+    /// Like [`trim_forced`](Self::trim_forced), for the log with this id.
+    #[doc(hidden)]
+    pub async fn trim_forced_of(&self, id: LedgerId, before: u64) -> Result<u64, Error> {
+        self.with_permission_hint(&[Right::Delete], run(self, Trim::of(id, before)))
+            .await?
+            .map_err(|error| self.error(error))
+    }
+
+    /// Trims the log with this id as far as the holders allow, provided that they have not changed since they were read.
+    #[doc(hidden)]
+    pub async fn trim_of(&self, id: LedgerId, before: u64) -> Result<u64, Error> {
         for _ in 0..TRIES_MAX {
             // A cursor can move back within the open segment unnoticed, so later segments do not count.
             let last_segment_start = self.metadata_of(id).await?.value.last().first;
             let before = before.min(last_segment_start);
 
-            let holders = match kept_for {
-                KeptFor::AllCursors => self.holders(id).await?,
-                KeptFor::NamedArchiver => self.archiver_as_holder(id).await?,
-            };
+            let holders = self.holders(id).await?;
             let unneeded_before = holders.limit(before);
             match self.trim_provided(id, unneeded_before, holders.unchanged).await {
                 // The policy or a cursor has changed, so decide again.
@@ -175,20 +152,5 @@ impl Log {
             cursors.first_needed(archiver).map(|(name, position)| (name.to_owned(), position));
         let is_paused = catalog.is_retention_paused().await?;
         Ok(Holders { slowest, is_paused, unchanged: policy_unchanged })
-    }
-
-    /// Like [`holders`](Self::holders), but counts only the archiver that the policy names.
-    async fn archiver_as_holder(&self, id: LedgerId) -> Result<Holders, Error> {
-        let catalog = self.client.catalog();
-        let (policy, unchanged) = catalog.retention_or_default(&self.name, id).await?;
-        let Some(archiver) = policy.limits().archiver else {
-            return Ok(Holders { slowest: None, is_paused: false, unchanged });
-        };
-
-        let cursors = catalog.cursors_for(id, Some(archiver)).await?;
-        // An archiver without a cursor has not copied anything yet.
-        let archived_end = cursors.archived_by(archiver).map_or(0, |(_, end)| end);
-        let is_paused = catalog.is_retention_paused().await?;
-        Ok(Holders { slowest: Some((archiver.to_owned(), archived_end)), is_paused, unchanged })
     }
 }

@@ -389,7 +389,7 @@ impl LogWriter {
             };
             // A roll and the withdrawal of the announcement both need this lock for writing.
             let announcement_guard = self.rolling.read().await;
-            self.writer.close().await?;
+            self.writer.close_at_last_add_confirmed().await?;
             Ok(announcement_guard)
         };
         self.writer.within_close_deadline(close).await

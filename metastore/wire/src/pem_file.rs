@@ -55,7 +55,7 @@ impl PemFile<'_> {
         PrivateKeyDer::try_from(key.into_contents()).map_err(|why| self.error(why))
     }
 
-    /// Returns every block, or fails. The parser alone would skip a last block that is cut off, and read one whose
+    /// Returns every block, or fails. The parser alone would skip a block whose first or last line is damaged, and read one whose
     /// first line is commented out.
     fn blocks(self) -> Result<Vec<Pem>, IdentityError> {
         let text = decode(self.bytes).map_err(|why| {
@@ -65,8 +65,9 @@ impl PemFile<'_> {
         })?;
         let starts: Vec<usize> = text.match_indices(BEGIN).map(|(start, _)| start).collect();
         let has_comment = starts.iter().any(|start| !is_start_of_block(&text[..*start]));
+        let marker_counts = [starts.len(), text.matches("-----END").count()];
         match pem::parse_many(&text) {
-            Ok(blocks) if blocks.len() == starts.len() && !has_comment => Ok(blocks),
+            Ok(blocks) if marker_counts == [blocks.len(); 2] && !has_comment => Ok(blocks),
             _ => Err(self.error(
                 "invalid PEM: check that each block is complete and unchanged, and delete any that is commented out",
             )),
@@ -124,11 +125,12 @@ mod tests {
 
     #[test]
     fn a_bundle_with_an_unreadable_block_is_refused() {
-        let unreadable: [Vec<u8>; 6] = [
+        let unreadable: [Vec<u8>; 7] = [
             format!("# {BLOCK}").into(),
             format!("# {}", BLOCK.replace('\n', "\n# ")).into(),
             BLOCK[..BLOCK.len() / 2].into(),
             BLOCK.replace("BEGIN ", "BEGIN").into(),
+            BLOCK[1..].into(),
             BLOCK.replace("AAAA", "secret!").into(),
             BLOCK.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         ];

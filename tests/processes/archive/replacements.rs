@@ -34,7 +34,7 @@ fn a_wrong_trim_is_undone_with_the_settings_and_without_a_gap() {
     for line in [
         "log cursors orders --set billing 400",
         "log retain orders --age 7d",
-        "log trim orders --before 200",
+        "log trim orders --before 200 --force",
     ] {
         run(&cluster, line).expect_success();
     }
@@ -91,7 +91,7 @@ fn a_log_goes_back_to_a_position_and_forward_again() {
 #[test]
 fn nothing_is_deleted_beside_a_writer_or_without_the_archived_records() {
     let (cluster, objects) = archived();
-    run(&cluster, "log trim orders --before 100").expect_success();
+    run(&cluster, "log trim orders --before 100 --force").expect_success();
     let mut writer = cluster.cli.start(&["log", "write", "orders"]);
     writer.send(lines(300..301));
     wait_until("the record is confirmed", || json(&cluster, "log show orders")["next"] == 301);
@@ -125,7 +125,7 @@ fn a_sealed_log_stays_sealed_and_a_restored_one_is_sealed_with_its_gap() {
     assert_eq!(json(&cluster, "log show copy")["next"], 300 + GAP);
 
     run(&cluster, "log seal orders --yes").expect_success();
-    run(&cluster, "log trim orders --before 100").expect_success();
+    run(&cluster, "log trim orders --before 100 --force").expect_success();
     assert_eq!(replace(&cluster, "--yes"), [0, 300, 100, 0]);
     assert_fails(&cluster, "log write orders", "sealed");
 }
@@ -133,7 +133,7 @@ fn a_sealed_log_stays_sealed_and_a_restored_one_is_sealed_with_its_gap() {
 /// Returns a cluster in which the replacement of a log by its records 0..250 was killed after the swap.
 fn with_killed_replacement() -> Cluster {
     let (cluster, objects) = archived();
-    run(&cluster, "log trim orders --before 200").expect_success();
+    run(&cluster, "log trim orders --before 200 --force").expect_success();
     let stuck = Stuck::new(&objects[1]);
     let line = format!("{REPLACE} --from 0 --before 250 --yes");
     let killed = cluster.cli.start(&Vec::from_iter(line.split(' ')));
@@ -179,7 +179,7 @@ fn a_hole_before_the_first_record_is_named() {
     let (cluster, _) = archived();
     write(&cluster, 300..400);
     write(&cluster, 400..500);
-    run(&cluster, "log trim orders --before 400").expect_success();
+    run(&cluster, "log trim orders --before 400 --force").expect_success();
     assert_notes(
         &cluster,
         &format!("{REPLACE} --yes"),

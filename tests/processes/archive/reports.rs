@@ -33,7 +33,7 @@ fn records_are_found_by_their_original_times() {
     let read = run(&cluster, "log read orders --since 1h --archive ./bucket");
     let advice = read.stderr.split('`').nth(1).unwrap().strip_prefix("inkfast ").unwrap();
     assert_prints(&cluster, advice, 0..200);
-    assert!(read.expect_success() == lines(200..300));
+    assert!(read.status == Some(1) && read.stdout == lines(200..300), "{read}");
 
     let period = format!("--since {} --until {}", since.1, until.1);
     run(&cluster, "log delete orders --yes").expect_success();
@@ -66,11 +66,11 @@ fn every_option_takes_a_date_and_a_trim_refuses_the_future() {
     let future = run(&cluster, "log trim orders --before 2999-01-01");
     assert!(future.expect_failure(2).contains("in the future"));
     let ambiguous = run(&cluster, "log trim orders --before 2020-01-01+08:00");
-    assert!(ambiguous.expect_failure(2).contains("needs a time of day"));
+    assert!(ambiguous.expect_failure(2).contains("or a date and time such as"));
 
     let (_, at_100) = time_of(&cluster, 100);
     assert_prints(&cluster, &format!("log read orders --since {at_100}"), 100..300);
-    run(&cluster, &format!("log trim orders --before {at_100}")).expect_success();
+    run(&cluster, &format!("log trim orders --before {at_100} --force")).expect_success();
     assert_prints(&cluster, "log read orders", 100..300);
 }
 
@@ -94,7 +94,7 @@ fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
     assert_fails(&cluster, &format!("{restore} --as none --until 2020-01-01"), "before --until");
 
     let warning = "have the time of its restore";
-    assert_notes(&cluster, "log read orders --since 1h -n 1", warning);
+    assert_notes(&cluster, "log read orders --since 1h -n 1 --allow-incomplete", warning);
     let assert_sets = |log: &str, arguments: &str, position: u64, warns: bool| {
         let outcome = run(&cluster, &format!("log cursors {log} --set replay {arguments} -o json"));
         assert_eq!(outcome.stderr.contains(warning), warns, "{arguments}: {outcome}");
@@ -109,7 +109,8 @@ fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
     assert_sets("orders", "0s", 300, false);
     assert_sets("orders", &at_200, 150, true);
     assert_sets("orders", &format!("{at_200} --archive ./unmounted"), 150, true);
-    assert_sets("orders", &format!("{at_200} --archive ftp://invalid"), 150, true);
+    run(&cluster, &format!("log cursors orders --set replay {at_200} --archive ftp://invalid"))
+        .expect_failure(2);
     fs::remove_file(&objects[1]).unwrap();
     assert_sets("orders", &format!("{at_200} --archive ./bucket"), 150, true);
 }
@@ -117,7 +118,7 @@ fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
 #[test]
 fn what_is_not_understood_is_reported_and_ends_no_listing() {
     let (cluster, objects) = archived();
-    assert_notes(&cluster, "archive copy ./bucket orders *-eu", "a * counts only at the end");
+    assert_fails(&cluster, "archive copy ./bucket orders *-eu", "a * counts only at the end");
     assert_notes(&cluster, "archive copy ./bucket orders --rate 64", "64 bytes per second");
     let logs = cluster.home().join("bucket/logs");
     let id = objects[0].parent().unwrap().file_name().unwrap();
@@ -155,7 +156,7 @@ fn status_shows_how_far_the_archive_is_behind_and_names_a_cursor_that_was_left()
     fs::remove_file(cluster.home().join("bucket/archive")).unwrap();
     assert_notes(&cluster, "archive init ./bucket", "delete the cursor of the earlier id");
     run(&cluster, "archive copy ./bucket orders").expect_success();
-    run(&cluster, "log retain orders --bytes 1B").expect_success();
+    run(&cluster, "log retain orders --bytes 1B --yes").expect_success();
     wait_until("status names the cursor", || {
         let warnings = json(&cluster, "status")["warnings"].to_string();
         warnings.contains(&format!("inkfast log cursors LOG --delete {left}"))

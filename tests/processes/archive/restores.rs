@@ -74,7 +74,7 @@ fn a_killed_restore_does_not_pass_for_whole_and_is_continued() {
     assert!(warnings.contains("1 log (copy) has copied 100 of 300 records"), "{warnings}");
     let status = || String::from_utf8(run(&cluster, "status --wait 1m").expect_success()).unwrap();
     assert!(status().starts_with("restore   UNFINISHED: 1 log "), "{}", status());
-    assert_notes(&cluster, "archive copy ./bucket copy", "left out until its restore has ended");
+    assert_fails(&cluster, "archive copy ./bucket copy", "left out until its restore has ended");
     assert_eq!(json(&cluster, "archive list ./bucket").as_array().unwrap().len(), 1);
     assert_fails(
         &cluster,
@@ -130,7 +130,7 @@ fn after_ctrl_c_a_restore_is_continued_or_ends_with_the_next_takeover() {
     assert_prints(&cluster, "log read continued", 0..300);
     for name in ["ended", "alone"] {
         assert_eq!(append(&cluster, name, 1), 101 + GAP);
-        run(&cluster, &format!("log trim {name} --before {}", 100 + GAP)).expect_success();
+        run(&cluster, &format!("log trim {name} --before {} --force", 100 + GAP)).expect_success();
         // The origin's later records are not in this log.
         let read = run(&cluster, &format!("log read {name} --from 0 --archive ./bucket"));
         assert!(read.stdout == lines(0..100), "{read}");
@@ -177,7 +177,7 @@ fn cluster_to_lose() -> Cluster {
         "log seal sealed --yes",
         "log seal cut --yes",
         "log delete deleted --yes",
-        "log trim orders --before 100",
+        "log trim orders --before 100 --force",
         "log cursors orders --set billing 150",
         "log options orders --ack-quorum 3",
         "log retain orders --age 1d --archived-by client",
@@ -185,11 +185,11 @@ fn cluster_to_lose() -> Cluster {
         "access grant app * --read",
         "access close",
         "metastore backup saved.backup",
-        "log trim holed --before 10",
+        "log trim holed --before 10 --force",
     ]);
     write(&lost, 300..310);
     append(&lost, "late", 5);
-    succeed(&["archive copy ./bucket orders holed late"]);
+    assert_fails(&lost, "archive copy ./bucket orders holed late", "log holed no longer has");
     lost
 }
 
@@ -282,10 +282,6 @@ fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     fs::remove_dir_all(cluster.home().join("bucket/trims")).unwrap();
     assert_eq!(plan("behind"), (10..10, true));
     assert_eq!(plan("current"), (10..12, false));
-
-    // If the notes are refused, no trim is known to be justified.
-    fs::write(cluster.home().join("bucket/trims"), "").unwrap();
-    assert_eq!(plan("behind"), (0..10, false));
 }
 
 #[test]

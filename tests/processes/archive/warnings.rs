@@ -42,7 +42,9 @@ fn since_does_not_wait_for_a_bucket_that_fails_or_stalls() {
     for address in addresses {
         for verb in ["read", "tail"] {
             // A command that waits for the bucket exceeds the timeout of the harness.
-            let line = format!("log {verb} orders --since 1h --archive s3://bucket/archive");
+            let line = format!(
+                "log {verb} orders --since 1h --allow-incomplete --archive s3://bucket/archive"
+            );
             let outcome = run_with(&cluster, &address.to_string(), "", &line);
             let warnings = &outcome.stderr;
             assert!(warnings.contains("the archive may have earlier records"), "{warnings}");

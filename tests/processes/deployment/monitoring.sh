@@ -4,6 +4,16 @@ source "$lib/console.bash"
 source "$lib/prometheus.bash"
 
 deploy_with_archive
+step "the network gets the console only if the operator asks for it"
+for url in n1:7100/ n1:7100/status n1:7101/status; do
+    [ "$(curl -sSo /dev/null -w '%{http_code}' "http://$url")" = 403 ] || fail "$url is served to another machine"
+done
+for machine in n1 n2 n3; do
+    on $machine sed -i '1i http_console = true' /etc/inkfast/metastore.toml /etc/inkfast/bookie.toml
+    ssh $machine systemctl restart inkfast-metastore inkfast-bookie
+    inkfast status --wait 1m
+done
+
 start_writers
 echo "$secret" | inkfast log write payroll
 start_prometheus

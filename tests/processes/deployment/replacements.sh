@@ -22,7 +22,7 @@ second_last() {
 deploy_with_archive
 append 1001 1010
 append 1011 1020
-inkfast log trim orders --before 1000
+inkfast log trim orders --before 1000 --force
 remove_object tail -n 1
 follow_with --replace "--replace --yes" disaster-recovery.md "A wrong trim"
 inkfast log read orders | cmp - <(seq 1020) || fail "records are missing"

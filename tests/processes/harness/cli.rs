@@ -188,14 +188,10 @@ pub(crate) fn write_config(
     config
 }
 
-/// Recovers the metastore from a backup alone, into `dir`. The command gets the certificates of another CA, so that no
-/// bookie responds to it even if one runs.
+/// Recovers the metastore from a backup alone, into `dir`. The cluster's bookies must be stopped.
 pub(crate) fn recover_alone(home: &Path, backup: &str, dir: &str) -> Outcome {
-    if !home.join("other-certs").exists() {
-        super::create_certs(home, "other-certs");
-    }
     let (nowhere, _reservation) = super::reserve_address();
-    let cli = Cli::new(home, write_config(home, "other.toml", &[nowhere], "other-certs"));
+    let cli = Cli::new(home, write_config(home, "alone.toml", &[nowhere], "certs"));
     cli.run(&["metastore", "recover", backup, "--dir", dir, "--accept-loss"])
 }
 

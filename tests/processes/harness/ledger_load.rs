@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::cli::{Cli, Writer, lines};
-use super::process::{Outcome, OutputEvent, Process, Signal};
+use super::process::{Outcome, Process, Signal};
 
 /// The lines that are sent ahead of the confirmations. They keep the writer busy while the test
 /// looks at the cluster.
@@ -94,20 +94,6 @@ impl LedgerLoad {
         (ledger, lines(0..self.sent))
     }
 
-    /// Kills the writer. Returns the ledger and its last confirmed entry.
-    pub(crate) fn kill(self) -> (String, Option<u64>) {
-        (self.writer.ledger.clone(), self.writer.kill())
-    }
-
-    /// Sends more lines, and waits until the writer exits by itself. Returns the ledger, the
-    /// outcome, and the last confirmed entry.
-    pub(crate) fn wait_for_exit(mut self) -> (String, Outcome, Option<u64>) {
-        self.send(AHEAD);
-        let ledger = self.writer.ledger.clone();
-        let (outcome, confirmed) = self.writer.wait();
-        (ledger, outcome, confirmed)
-    }
-
     fn send(&mut self, entries: u64) {
         self.writer.send(lines(self.sent..self.sent + entries));
         self.sent += entries;
@@ -131,17 +117,6 @@ impl LedgerTail {
             let line = self.process.next_line();
             let line = line.unwrap_or_else(|| panic!("the tail ended before entry {entry}"));
             self.check(&line);
-        }
-    }
-
-    /// Waits until no entry was printed for this long, while the process runs.
-    pub(crate) fn wait_idle(&mut self, time: Duration) {
-        loop {
-            match self.process.next_output(time) {
-                OutputEvent::Line(line) => self.check(&line),
-                OutputEvent::Timeout => return,
-                OutputEvent::End => panic!("the tail ended before entry {}", self.next),
-            }
         }
     }
 

@@ -22,9 +22,12 @@ fn run_offline(cluster: &MetastoreCluster, args: &[&str]) -> Outcome {
     Process::start(cluster.home(), None, &[&["metastore"], args].concat()).wait()
 }
 
-/// Restores a backup and starts it in place of the first member.
+/// Restores a backup alone, and starts it in place of the first member. The bookies are frozen meanwhile.
 fn restore(cluster: &mut MetastoreCluster, file: &str) {
+    let running = || cluster.bookies.iter().filter_map(|bookie| bookie.process.as_ref());
+    running().for_each(|bookie| bookie.signal(Signal::Stop));
     recover_alone(cluster.home(), file, "restored").expect_success();
+    running().for_each(|bookie| bookie.signal(Signal::Continue));
     cluster.members[0].use_dir("restored");
     cluster.members[0].start(&[]);
     cluster.wait_healthy(&[0]);
@@ -332,6 +335,7 @@ fn a_restore_overwrites_nothing() {
     recover_alone(cluster.home(), "backup", "metastore-0").expect_failure(1);
     cluster.members[0].process().assert_running();
 
+    cluster.bookies.iter_mut().for_each(Daemon::kill);
     fs::create_dir(home.join("empty")).unwrap();
     recover_alone(cluster.home(), "backup", "empty").expect_success();
     recover_alone(cluster.home(), "backup", "empty").expect_failure(1);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use crate::harness::{Cluster, Process};
+use crate::harness::Cluster;
 
 /// Changes the metadata.
 fn change(cluster: &Cluster, delay: &str) {

@@ -3,7 +3,9 @@
 use std::fs;
 use std::ops::Range;
 
-use crate::harness::{Cluster, Daemon, Outcome, lines, recover_alone, wait_until};
+use crate::harness::{
+    Cli, Cluster, Daemon, Outcome, create_certs, lines, recover_alone, wait_until, write_config,
+};
 use crate::monitoring::{get, restart_with_http};
 
 fn write(cluster: &Cluster, log: &str, numbers: Range<u64>) {
@@ -68,7 +70,7 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
 
     let report = String::from_utf8(restore(&cluster, &["backup"]).expect_success()).unwrap();
     assert!(report.contains("ACL of client intruder") && !report.contains("gap"), "{report}");
-    assert!(report.contains("retention is paused"), "{report}");
+    assert!(report.contains("Retention is paused"), "{report}");
     cluster.metastore.restart();
     cluster.bookies[0].restart();
     write(&cluster, "new", 5..10);
@@ -142,7 +144,7 @@ fn the_operator_and_the_readers_learn_of_every_ledger_that_may_lose_entries() {
     assert!(shown.contains("force-closed by restore; entries may be lost"), "{shown}");
     for command in ["read", "tail"] {
         let read = cluster.cli.run(&["ledger", command, "0"]);
-        assert!(read.status == Some(0) && read.stderr.contains("0 was force-closed"), "{read}");
+        assert!(read.status == Some(1) && read.stderr.contains("0 was force-closed"), "{read}");
     }
 }
 
@@ -173,8 +175,18 @@ fn a_restore_from_a_backup_alone_can_be_undone_for_the_logs_that_were_not_taken_
     ["orders", "taken", "new"].into_iter().for_each(|log| write(&cluster, log, 10..20));
     await_mirror(&cluster, "logs/new:");
     lose_metastore(&mut cluster);
+    // Bookies that refuse the command's certificate are not lost.
+    create_certs(cluster.home(), "other-certs");
+    let other =
+        write_config(cluster.home(), "other.toml", &[cluster.metastore.address], "other-certs");
+    let recover = ["metastore", "recover", "backup", "--dir", "metastore", "--accept-loss"];
+    let refusal = Cli::new(cluster.home(), other).run(&recover).expect_failure(1);
+    assert!(refusal.contains("some may be running"), "{refusal}");
+
+    cluster.bookies.iter_mut().for_each(Daemon::kill);
     recover_alone(cluster.home(), "backup", "metastore").expect_success();
     cluster.metastore.restart();
+    cluster.bookies.iter_mut().for_each(Daemon::restart);
     let lost = cluster.cli.run(&["log", "read", "orders"]).expect_failure(1);
     assert!(lost.contains("may have lost records starting at position 10"), "{lost}");
     write(&cluster, "taken", 20..30);

@@ -48,7 +48,19 @@ fn record() {
 }
 
 /// The steps in Releases that a script must take, as replacements within its lines.
-const UPGRADE_STEPS: &[(&str, &str)] = &[];
+const UPGRADE_STEPS: &[(&str, &str)] = &[
+    ("--since 3600", "--since 1h"),
+    ("read tenant-1 --since", "read tenant-1 --allow-incomplete --since"),
+    ("log trim orders", "log trim orders --force"),
+    // The line is meant to be refused, but the quorums that are not given now follow the ensemble.
+    ("--ensemble 1 <", "--ensemble 1 --write-quorum 3 <"),
+];
+
+/// The same for the steps that are not needed at a terminal.
+const UPGRADE_STEPS_OF_SCRIPTS: &[(&str, &str)] = &[
+    (r#"delete "$(<chunks)""#, r#"delete "$(<chunks)" --yes"#),
+    ("bookie drain", "bookie drain --force"),
+];
 
 /// The commands that the last release has recorded although its manual does not have them, and that are gone.
 const REMOVED_COMMANDS: &[&str] = &["inkfast metastore restore"];
@@ -61,7 +73,8 @@ fn the_session_of_the_last_release_has_the_same_results() {
         Vec::from_iter(text.lines().map(|line| serde_json::from_str::<Step>(line).unwrap()));
     session.retain(|step| !REMOVED_COMMANDS.iter().any(|command| step.line.starts_with(command)));
     for step in &mut session {
-        for (old, new) in UPGRADE_STEPS {
+        let of_scripts = if step.terminal { &[] } else { UPGRADE_STEPS_OF_SCRIPTS };
+        for (old, new) in UPGRADE_STEPS.iter().chain(of_scripts) {
             step.line = step.line.replace(old, new);
         }
     }

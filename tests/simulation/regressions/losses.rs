@@ -75,7 +75,7 @@ fn an_outage_takes_no_entry_from_a_force_closed_ledger() {
         scenario.cluster.start(source);
         scenario.run_for(20);
         let read = async move |admin: Client| {
-            admin.open_ledger(ledger).await?.read(..).try_collect::<Vec<_>>().await
+            admin.open_ledger(ledger).await?.read(..EntryId::new(40)).try_collect::<Vec<_>>().await
         };
         assert_eq!(scenario.as_admin(machine, read).unwrap().len(), 40);
     });
@@ -228,7 +228,10 @@ fn entries_that_a_forced_close_has_given_up_return_with_their_bookies() {
             scenario.as_admin(machine, async move |admin| {
                 admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await.unwrap();
                 // This reader has the metadata from before.
-                assert_eq!(closed.read(..).try_collect::<Vec<_>>().await.unwrap().len(), 30);
+                assert_eq!(
+                    closed.read(..EntryId::new(30)).try_collect::<Vec<_>>().await.unwrap().len(),
+                    30
+                );
             });
         },
     );

@@ -170,7 +170,7 @@ fn closed_segments_follow_the_options_of_their_log_out_of_a_drained_group() {
                 )
                 .await
                 .unwrap();
-                assert!(!found.violates_strict_rule && found.without_target.is_none(), "{found:?}");
+                assert!(!found.violates_rule && found.without_target.is_none(), "{found:?}");
                 for machine in 1..=3 {
                     catalog.set_drained(ids[&machine], true).await.unwrap();
                 }

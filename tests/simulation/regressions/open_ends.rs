@@ -223,6 +223,24 @@ fn a_read_of_new_entries_notices_a_close_and_a_deletion() {
 }
 
 #[test]
+fn a_read_waits_for_a_writer_that_is_connected() {
+    simulate("regressions::open_ends::a_read_waits_for_a_writer_that_is_connected", || {
+        let (mut scenario, [writer, reader]) = Scenario::start(3);
+        let (ledger, ensemble) = scenario.create::<3>(writer, Replication::DEFAULT);
+        append_unannounced(&mut scenario, writer, ledger, &ensemble);
+        let client = scenario.client(reader);
+        let read = scenario.begin(reader, async move {
+            client.open_ledger(ledger).await?.read(..).try_collect::<Vec<_>>().await
+        });
+
+        // The writer is silent for longer than one round of the search.
+        scenario.run_for(3);
+        ensemble.iter().for_each(|bookie| scenario.cut(writer, *bookie, false));
+        assert_eq!(scenario.finish(read).unwrap().last().map(|entry| entry.id()), LAST);
+    });
+}
+
+#[test]
 fn a_reader_follows_a_writer_that_fills_its_link() {
     simulate("regressions::open_ends::a_reader_follows_a_writer_that_fills_its_link", || {
         let (mut scenario, [writer, reader]) = Scenario::start(3);

@@ -148,7 +148,7 @@ fn a_replacement_that_continues_after_a_restore_of_the_metastore_leaves_a_gap() 
             // This only archives the log, which has all its records.
             let unchanged = Replacement::new(&admin, &archive, LOG, all.clone()).await.unwrap();
             assert!(unchanged.begin(|_| {}).await.unwrap().1.is_none());
-            log.trim(1).await.unwrap();
+            log.trim_forced(1).await.unwrap();
             let replacement = Replacement::new(&admin, &archive, LOG, all).await.unwrap();
             assert!(replacement.begin(|_| {}).await.unwrap().1.is_some());
             archive

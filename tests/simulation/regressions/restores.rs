@@ -54,7 +54,7 @@ fn records_that_a_restore_has_brought_back_stay() {
         write(&mut scenario, client, "one");
         write(&mut scenario, client, "two");
         others.into_iter().for_each(|bookie| scenario.cluster.kill(bookie, None));
-        call(&mut scenario, client, async |log| log.trim(1).await).unwrap();
+        call(&mut scenario, client, async |log| log.trim_forced(1).await).unwrap();
         scenario.run_for(STEP_SECONDS);
         restore_without(&mut scenario, informed);
         assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);

@@ -9,7 +9,7 @@ use inkfast_disk::MemoryDisk;
 use tokio::time::{Duration, sleep};
 
 use super::restores::{
-    STEP_SECONDS, bookies, call, leap_beyond, read, restore, survey, survey_with, write,
+    LOG, STEP_SECONDS, bookies, call, leap_beyond, read, restore, survey, survey_with, write,
 };
 use crate::invariants::denials_are_intended;
 use crate::operator::restore::back_up;
@@ -71,6 +71,35 @@ fn a_reader_takes_a_missing_segment_for_no_loss() {
         restore(&mut scenario);
         let next = call(&mut scenario, client, move |_| async move { records.next().await });
         assert_eq!(next.unwrap().unwrap().bytes, "two");
+    });
+}
+
+#[test]
+fn nothing_is_denied_or_listed_after_a_rollback() {
+    simulate("regressions::rollbacks::nothing_is_denied_or_listed_after_a_rollback", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let copies = scenario.cluster.snapshot_metastore();
+        let ledger = scenario.create_ledger(client, Replication::DEFAULT);
+        write(&mut scenario, client, "one");
+        scenario.cluster.roll_back_metastore(copies);
+        scenario.run_for(STEP_SECONDS);
+
+        let errors = scenario.as_admin(client, async move |admin| {
+            let log = admin.log(LOG);
+            [
+                admin.open_ledger(ledger).await.unwrap_err(),
+                admin.recover_ledger(ledger).await.unwrap_err(),
+                admin.list_ledgers(None).next().await.unwrap().unwrap_err(),
+                admin.list_logs().await.unwrap_err(),
+                log.first().await.unwrap_err(),
+                log.delete().await.unwrap_err(),
+                log.take_over().only_existing().await.unwrap_err(),
+                log.read(..).next().await.unwrap().unwrap_err(),
+            ]
+        });
+        for error in errors {
+            assert!(error.is_retryable() && error.to_string().contains("rolled back"), "{error}");
+        }
     });
 }
 
@@ -214,7 +243,7 @@ fn assert_unknown_after_a_reissued_epoch(is_trimmed: bool) {
         writer.append("three").await.unwrap().await.unwrap();
         writer.close().await.unwrap();
         if is_trimmed {
-            assert_eq!(log.trim(2).await.unwrap(), 2);
+            assert_eq!(log.trim_forced(2).await.unwrap(), 2);
         }
     });
     scenario.run_for(STEP_SECONDS);

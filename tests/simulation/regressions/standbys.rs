@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use inkfast::{Error, LogOptions, Replication};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
@@ -13,6 +14,53 @@ fn traffic(scenario: &mut Scenario, machine: usize) -> u64 {
     let before = scenario.cluster.sent_bytes(machine);
     scenario.run_for(10);
     scenario.cluster.sent_bytes(machine) - before
+}
+
+#[test]
+fn a_slow_takeover_keeps_options_that_were_set_meanwhile() {
+    simulate(
+        "regressions::standbys::a_slow_takeover_keeps_options_that_were_set_meanwhile",
+        || {
+            let (mut scenario, [slow, other]) = Scenario::start(3);
+            let log = scenario.client(other).log("orders");
+            let _writer = scenario.finish(scenario.begin(other, log.take_over())).unwrap();
+            let aged = LogOptions::default().with_segment_age(Duration::from_secs(60));
+            let replication = Replication::new(3, 3, 3).unwrap();
+
+            (1..=3).for_each(|bookie| scenario.cut(slow, bookie, true));
+            let takeover = scenario.client(slow).log("orders").with_options(aged).take_over();
+            let takeover = scenario.begin(slow, takeover);
+            scenario.run_for(1);
+            let change = LogOptions::default().with_replication(replication);
+            let changed = log.clone();
+            scenario
+                .finish(scenario.begin(other, async move { changed.set_options(change).await }))
+                .unwrap();
+            (1..=3).for_each(|bookie| scenario.cut(slow, bookie, false));
+            scenario.finish(takeover).unwrap();
+
+            let stored = scenario.finish(scenario.begin(other, async move { log.options().await }));
+            assert_eq!(stored.unwrap(), aged.with_replication(replication));
+        },
+    );
+}
+
+#[test]
+fn a_standby_fails_when_its_log_is_deleted() {
+    simulate("regressions::standbys::a_standby_fails_when_its_log_is_deleted", || {
+        let (mut scenario, [leading, waiting]) = Scenario::start(3);
+        let leader = scenario.client(leading).log("orders").campaign("leader");
+        let _leader = scenario.finish(scenario.begin(leading, leader)).unwrap();
+        let log = scenario.client(waiting).log("orders");
+        let standby = scenario.begin(waiting, log.campaign("standby"));
+        scenario.run_for(1);
+
+        // The announcement of a dead leader outlasts the deletion, so the standby cannot win the old log meanwhile.
+        scenario.cluster.kill(leading, None);
+        scenario.finish(scenario.begin(waiting, async move { log.delete().await })).unwrap();
+        let outcome = scenario.finish(standby);
+        assert!(matches!(outcome, Err(Error::LogDeleted(_))), "{outcome:?}");
+    });
 }
 
 #[test]

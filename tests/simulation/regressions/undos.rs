@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use futures::TryStreamExt;
-use inkfast::ledger::{BookieId, LedgerMetadata};
-use inkfast::{LogOptions, Replication};
+use inkfast::ledger::{BookieId, LedgerId, LedgerMetadata};
+use inkfast::{Error, LogOptions, Replication};
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::metastore_recovery::{Recovery, Request};
@@ -54,6 +54,36 @@ fn a_backup_is_restored_alone_only_if_no_bookie_responds_and_the_loss_is_accepte
 
 /// Two bookies swap their places and get new disks after a restore from a backup alone, so that
 /// each still has entries of the ledger.
+#[test]
+fn a_ledger_that_is_newer_than_the_backup_is_not_denied() {
+    simulate("regressions::undos::a_ledger_that_is_newer_than_the_backup_is_not_denied", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let backup = take_backup(&mut scenario, client);
+        let ledger = scenario.create_ledger(client, Replication::DEFAULT);
+        scenario.append(ledger, 1).unwrap();
+        write_with(&mut scenario, client, [3, 3, 2], &["one"]);
+        scenario.run_for(1);
+        let open = |scenario: &mut Scenario, ledger| {
+            scenario.as_admin(client, async move |admin| admin.open_ledger(ledger).await.map(drop))
+        };
+
+        restore_backup(&mut scenario, &backup);
+        let error = open(&mut scenario, ledger).unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains("metastore recover"), "{error}");
+        // An id that is newer than the restore is certain not to exist.
+        assert!(matches!(open(&mut scenario, LedgerId::MAX), Err(Error::LedgerNotFound(_))));
+        // A log is not denied either, and not created anew.
+        let errors = call(&mut scenario, client, async |log| {
+            [log.first().await.unwrap_err(), log.take_over().await.unwrap_err()]
+        });
+        assert!(errors.iter().all(Error::is_retryable), "{errors:?}");
+
+        restore(&mut scenario);
+        open(&mut scenario, ledger).unwrap();
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one"]);
+    });
+}
+
 #[test]
 fn an_undo_finds_the_replicas_of_a_striped_ledger() {
     simulate("regressions::undos::an_undo_finds_the_replicas_of_a_striped_ledger", || {
@@ -209,6 +239,7 @@ fn bookies_that_have_left_do_not_count_once_all_logs_are_taken_over() {
         "regressions::undos::bookies_that_have_left_do_not_count_once_all_logs_are_taken_over";
     simulate(name, || {
         let (mut scenario, client, _) = placement::start(&[(None, None); 1]);
+        write_with(&mut scenario, client, [1, 1, 1], &["zero"]);
         let backup = take_backup(&mut scenario, client);
         write_with(&mut scenario, client, [1, 1, 1], &["one"]);
         scenario.run_for(1);
@@ -219,7 +250,8 @@ fn bookies_that_have_left_do_not_count_once_all_logs_are_taken_over() {
         });
         scenario.run_for(1);
         restore(&mut scenario);
-        assert_eq!(call(&mut scenario, client, read).unwrap(), ["two"]);
+        let last = call(&mut scenario, client, async |log| log.last().await);
+        assert_eq!(last.unwrap().unwrap().bytes, "two");
     });
 }
 

@@ -224,5 +224,6 @@ async fn leave_work(
         ignores_cursors: fastrand::u8(..3) > 0,
         archived: None,
     };
-    catalog.set_retention(&log, &policy).await.map(Some)
+    let (_, unchanged) = catalog.retention_or_default(name, log.value.id).await?;
+    catalog.set_retention(&log, unchanged, &policy).await.map(Some)
 }

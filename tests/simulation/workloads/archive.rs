@@ -231,7 +231,7 @@ impl User {
                 let before = fastrand::u64(..=log.end().await?);
                 let known = self.world.history().trimmed_before;
                 self.world.history().trimmed_before = known.max(before);
-                log.trim(before).await?;
+                log.trim_forced(before).await?;
             }
             (_, RECREATED) if !self.world.has_restores => log.delete().await?,
             // A restore can lose the policy, without which nothing holds this trim back.

@@ -138,7 +138,7 @@ async fn lead(session: &Session, told: &Told, name: &str) -> Result<(), Error> {
             before
         };
         log.roll().await?;
-        log.trim(before).await?;
+        log.trim_forced(before).await?;
         session.oracle.count("logs trimmed");
     }
     if fastrand::bool() { writer.close().await.map(drop) } else { Ok(()) }

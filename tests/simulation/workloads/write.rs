@@ -132,7 +132,7 @@ async fn write(session: &Session, writer: LedgerWriter, count: u64, window: usiz
 
 pub(super) async fn close(session: &Session, writer: LedgerWriter) {
     let ledger = writer.id();
-    match session.call("close", 70, writer.close()).await {
+    match session.call("close", 70, writer.close_at_last_add_confirmed()).await {
         Ok(last) => session.oracle.tell(ledger, &Event::Ended(last)),
         Err(error) => session.failed(ledger, &error).await,
     }

@@ -135,6 +135,13 @@ fn decide_from_inventory(
 /// Decides a recovery in which no bookie has responded. Silence does not show that the bookies are lost, and only they
 /// know what has happened since the backup. So the backup is restored alone only if the operator accepts a loss.
 fn decide_without_bookies(request: &Request, facts: &Facts) -> Result<Recovery, Error> {
+    if facts.was_refused {
+        return Err(Error::Invalid(format!(
+            "no bookie has answered, but some may be running ({}): check the certificates, or stop the bookies that \
+             have replaced lost ones at these addresses",
+            describe_failures(facts)
+        )));
+    }
     let has_backup = request.backup.revision > 0;
     if has_backup && request.accepts_loss {
         let failures = facts.failures.clone();

@@ -36,6 +36,8 @@ pub(super) struct Facts {
     pub(super) silent: BTreeSet<Target>,
     /// Why each bookie has failed, by its address.
     pub(super) failures: BTreeMap<String, String>,
+    /// Whether one of the failures has come from a running process, as after a mistake in the certificates.
+    pub(super) was_refused: bool,
 }
 
 /// A bookie that has responded.

@@ -45,6 +45,7 @@ impl Gatherer {
                 }
                 Err(error) => {
                     self.facts.failures.insert(target.addresses.join(", "), error.to_string());
+                    self.facts.was_refused |= !error.is_retryable();
                     self.facts.silent.insert(target);
                 }
             }

@@ -314,7 +314,7 @@ fn may_lack_snapshot(facts: &Facts, saved: &SavedLog, source: &LogIdentity, end:
     wanted_first < saved_first && wanted_first < archived_first
 }
 
-/// Returns the options of a saved log, with the replication and the placement of `given` if there are any.
+/// Returns the options of a saved log, with the settings that are `given`.
 pub(crate) fn options(saved: Option<&SavedLog>, given: Option<LogOptions>) -> LogOptions {
     let mut own = LogOptions::default();
     if let Some(saved) = saved {
@@ -324,10 +324,5 @@ pub(crate) fn options(saved: Option<&SavedLog>, given: Option<LogOptions>) -> Lo
             own = LogOptions::of_rule(Rule::of(last_ledger));
         }
     }
-    match given {
-        Some(given) => {
-            given.with_segment_bytes(own.segment_bytes).with_segment_age(own.segment_age)
-        }
-        None => own,
-    }
+    given.unwrap_or_default().over(own)
 }

@@ -14,6 +14,10 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, note, print_line, table};
 
+/// What is said about a cluster that ignores its grants.
+pub(super) const OPEN_ACCESS: &str =
+    "access is allowed by default (`inkfast access close` enforces the ACLs)";
+
 #[derive(clap::Subcommand)]
 pub(crate) enum AccessCommand {
     /// Grants a client permission to read, write or delete logs
@@ -53,7 +57,7 @@ pub(crate) enum AccessCommand {
     Block(ClientArg),
     /// Unblocks a client
     Unblock(ClientArg),
-    /// Allows all access regardless of grants, except to blocked clients. This is the default
+    /// Allows all access regardless of grants, except to blocked clients
     Open,
     /// Denies access by default: clients have only the permissions granted to them
     ///
@@ -210,6 +214,9 @@ impl GrantArgs {
         };
         catalog.change_access(client, replace).await?;
 
+        if !old_rules.needs_grants() {
+            note(format_args!("warning: the grant has no effect yet: {OPEN_ACCESS}"));
+        }
         let prefix = grant.pattern.strip_suffix('*').unwrap_or(&grant.pattern);
         if prefix.contains('*') {
             note(format_args!(
@@ -360,9 +367,7 @@ impl fmt::Display for AccessView {
         if self.needs_grants {
             formatter.write_str("access is denied by default")?;
         } else {
-            formatter.write_str(
-                "access is allowed by default (`inkfast access close` enforces the ACLs)",
-            )?;
+            formatter.write_str(OPEN_ACCESS)?;
         }
 
         let mut rows = Vec::new();

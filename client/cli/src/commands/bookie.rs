@@ -12,7 +12,6 @@ use inkfast_control::bookies::Bookies;
 use super::bookie_names::{resolve, resolve_all};
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::{Output, print_line, to_ms};
 use crate::views::bookie::BookiesView;
 use checks::{Force, check_read_only};
@@ -68,22 +67,18 @@ pub(crate) enum BookieCommand {
     /// ledgers still move once there is a spare, unless the bookie has returned by then.
     ///
     /// The command first checks the cluster as it would be without the bookie. It always fails if no other bookie is
-    /// writable, and --force overrides the checks below. In a script, which means that standard input is not a
-    /// terminal, some of them are only warnings. With `guard_scripts = true` in the configuration, a script is checked
-    /// like a terminal.
+    /// writable, and --force overrides the checks below.
     ///
     /// If an open ledger would lose its ack quorum, another ledger like it or a new log could not be created, or a log
-    /// could not be taken over, it refuses at a terminal. It only warns in a script, or if the bookie is down. If a log
+    /// could not be taken over, it refuses. It only warns if the bookie is down. If a log
     /// with --survive-rack-loss needs the bookie's rack, it refuses in all cases.
     ///
-    /// If ledgers would violate --survive-rack-loss or --group, it refuses, also in a script.
-    ///
-    /// If ledgers would violate --strict-racks, it refuses at a terminal, and warns in a script.
+    /// If ledgers would violate --strict-racks, --survive-rack-loss or --group, it refuses.
     ///
     /// If ledgers would only be spread over fewer racks, or have no bookie to move to, it warns.
     ///
-    /// `decommission` makes the same checks. `read-only` checks only open ledgers and logs, and never refuses in a
-    /// script or for a bookie that is down.
+    /// `decommission` makes the same checks. `read-only` checks only open ledgers and logs, and never refuses for
+    /// a bookie that is down.
     Drain(LeavingArgs),
     /// Cancels a drain, so that the bookie accepts writes again
     StopDrain(BookieArgs),
@@ -237,7 +232,7 @@ impl BookieCommand {
             Self::Decommission { leaving: LeavingArgs { bookie, force }, accept_loss, yes } => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
                 if accept_loss {
-                    return give_up(&catalog, bookie, Guards::load(config)?, yes).await;
+                    return give_up(&catalog, bookie, yes).await;
                 }
                 decommission(&catalog, bookie, force, config).await?;
                 Ok(print_line(format_args!("bookie {bookie} removed"))?)

@@ -9,7 +9,7 @@ use inkfast_wire::{CertificateAuthority, Role, StoredCertificate};
 
 use super::checkup::fail_with;
 use crate::error::CommandError;
-use crate::output::{Output, note, print_line};
+use crate::output::{Output, print_line};
 
 use view::CertificatesView;
 
@@ -68,7 +68,8 @@ pub(crate) struct CreateArgs {
     /// The certificate directory, created if it is missing
     #[arg(long)]
     dir: PathBuf,
-    /// Creates only the certificates of this role, such as `client` for an application [default: all roles]
+    /// Creates only the certificates of this role, such as `client` for an application [default: all roles, but
+    /// `admin` only without --name]
     #[arg(long, value_parser = ["client", "bookie", "metastore", "admin"])]
     role: Option<String>,
     /// Creates one certificate per role for each name, as ROLE-NAME.pem and .key. Without this
@@ -155,7 +156,10 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
     let CreateArgs { dir, role, name: names, cluster, validity } = args;
     let roles = match &role {
         Some(role) => vec![role.parse()?],
-        None => Role::ALL.to_vec(),
+        // A name is that of a machine or an application, which must not get an admin's key by accident.
+        None => {
+            Role::ALL.into_iter().filter(|role| names.is_empty() || *role != Role::Admin).collect()
+        }
     };
     let has_authority = dir.join("ca.pem").exists();
     let authority = validity.apply(open_authority(&dir, cluster.as_deref())?);
@@ -167,12 +171,6 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
         dir.display(),
         outcome(has_authority)
     ))?;
-
-    if role.is_none() && !names.is_empty() {
-        note(
-            "warning: each name also gets an admin's certificate; for an application, pass --role client",
-        );
-    }
 
     let names: Vec<Option<&str>> = match &names[..] {
         [] => vec![None],

@@ -89,7 +89,6 @@ impl ConfigureArgs {
         client.set_list("metastore", &members);
         if !client.exists() {
             client.set("certs", "certs");
-            client.set("guard_scripts", true);
         }
         client.save()?;
 

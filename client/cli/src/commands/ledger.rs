@@ -7,7 +7,6 @@ use inkfast::ledger::LedgerId;
 
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
-use crate::guards::Guards;
 use crate::output::Output;
 use crate::views::key_values::KeyValuesView;
 use crate::views::ledger::LedgerView;
@@ -35,7 +34,8 @@ pub(crate) enum LedgerCommand {
     ///
     /// Does not affect the writer. If part of the range is unconfirmed or beyond the end of the
     /// ledger, the command fails and prints nothing. If the writer has crashed, its last entries may be missing until
-    /// the ledger is recovered: then the command warns. It also warns at the end of a ledger that was force-closed.
+    /// the ledger is recovered: then the command fails, after it has printed the others. So it does at the end of a ledger
+    /// that was force-closed.
     Read(read::ReadArgs),
     /// Prints the entries of a ledger as they are confirmed, until the ledger is closed
     Tail(read::TailArgs),
@@ -50,13 +50,12 @@ pub(crate) enum LedgerCommand {
     /// Lists ledgers
     ///
     /// The writer of an open ledger is `connected`, `none`, or `unknown` if one of its bookies has not responded.
-    /// Skips ledgers whose metadata cannot be decoded, with a warning. With --namespace, also omits
-    /// those that the client may not read, and the JSON has their custom metadata.
+    /// Skips ledgers whose metadata cannot be decoded, with a warning. --namespace needs a permission on that
+    /// namespace, and adds the custom metadata to the JSON.
     List(list::ListArgs),
-    /// Deletes a ledger. Prompts for confirmation if standard input is a terminal
+    /// Deletes a ledger. Prompts for confirmation
     ///
-    /// A script needs --yes only if the configuration has `guard_scripts = true`. The command always warns if the
-    /// ledger's writer is connected.
+    /// The prompt shows the ledger's custom metadata, and warns if its writer is connected.
     Delete(delete::DeleteArgs),
 }
 
@@ -86,16 +85,16 @@ impl LedgerCommand {
         }
     }
 
-    pub(crate) async fn run(self, client: &Client, guards: Guards) -> Result<(), CommandError> {
+    pub(crate) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let result = match self {
             // For `write`, a closed output remains an error, because the rest of the input was not written.
             Self::Write(write) => return write.run(client).await,
             Self::Read(read) => read.run(client).await,
             Self::Tail(tail) => tail.run(client).await,
-            Self::Recover(recover) => recover.run(client, guards).await,
+            Self::Recover(recover) => recover.run(client).await,
             Self::Show(ledger) => ledger.show(client).await,
             Self::List(list) => list.run(client).await,
-            Self::Delete(delete) => delete.run(client, guards).await,
+            Self::Delete(delete) => delete.run(client).await,
         };
         ignore_closed_output(result)
     }

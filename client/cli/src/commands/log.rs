@@ -3,23 +3,22 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use inkfast::internal::LogIdentity;
 use inkfast::{Client, Error, Log};
-use inkfast_archive::Archive;
-use inkfast_archive::internal::{folder, folder_id};
+use inkfast_archive::internal::folder;
 use inkfast_catalog::access::Right;
 use inkfast_protocol::log::Positions;
 use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
+use super::omissions::AllowIncomplete;
 use super::records::{FormatArgs, Printer, check_range};
 use crate::advice::for_advice;
 use crate::config::{self, User};
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
-use crate::output::{Format, Output, exact_date, note, print_line, records, say_if_long};
-use crate::times::Since;
+use crate::output::{Format, Output, note, print_line, records, say_if_long};
+use crate::times::{note_time, parse_time};
 use crate::views::log::{LogOrder, LogView, all_logs, figure, log_recovery_advice, log_table};
 use crate::views::takeovers::TakeoversView;
 use cursors::archived_before;
@@ -31,6 +30,7 @@ pub(crate) mod properties;
 mod restored_times;
 mod retain;
 mod selection;
+mod since;
 mod stats;
 mod trim;
 mod write;
@@ -49,21 +49,19 @@ pub(crate) enum LogCommand {
     /// Prints a log's records, byte for byte
     ///
     /// Does not affect the writer. If the writer has crashed, its last records may be missing until the next takeover:
-    /// then the command warns.
+    /// then the command fails, after it has printed the others.
     Read(ReadArgs),
     /// Prints a log's records as they are confirmed, across writer failovers, until interrupted or the log is sealed
     Tail(TailArgs),
     /// Deletes the records before a position or a time, in whole segments
     ///
-    /// Never deletes the current segment: end that with `roll` first. Warns if it deletes all other
-    /// segments and is meant to keep no record, and about the cursors that it passes.
+    /// Keeps the records that a cursor or the archiver still needs, and says which. Never deletes the current segment:
+    /// end that with `roll` first.
     Trim(trim::TrimArgs),
     /// Sets or prints the retention policy of logs, by age or size
     ///
-    /// The options replace the whole policy. Prints the resulting policy and what it deletes now. If that is
-    /// any record, prompts for confirmation at a terminal, and needs --yes in a script if the configuration has
-    /// `guard_scripts = true`. With --matching it always prompts then, and also before a policy
-    /// stops waiting for its archiver or for the cursors.
+    /// Settings that are not given keep their stored values. Prints the resulting policy and what it deletes now. Prompts
+    /// for confirmation if that is any record, or if the policy stops waiting for its archiver or for the cursors.
     Retain(retain::RetainArgs),
     /// Lists the cursors of a log or of all logs with their lag in records, and moves or deletes one
     Cursors(cursors::CursorsArgs),
@@ -76,8 +74,8 @@ pub(crate) enum LogCommand {
     },
     /// Sets or prints the options for the writers of logs, and their properties
     ///
-    /// Options that are not given keep their stored values, but the ensemble size and the quorums change together:
-    /// once one is given, the others default to 3, 3 and 2. A change applies from the next takeover on.
+    /// Options that are not given keep their stored values. The ensemble size and the quorums follow only as far as
+    /// the given ones require. A change applies from the next takeover on.
     Options(options::OptionsArgs),
     /// Ends a log permanently. Prompts for confirmation
     ///
@@ -174,14 +172,14 @@ pub(crate) struct TailArgs {
 struct SourceArgs {
     /// Starts at this time, such as 2h or '2026-12-30 21:55'
     ///
-    /// Pass an age, a date, or a date and time, in UTC unless an offset follows. A bare number is an age in seconds.
-    #[arg(long, value_name = "TIME", value_parser = Since::parse, conflicts_with = "from")]
-    since: Option<Since>,
+    /// Pass an age, a date, or a date and time, in UTC unless an offset follows.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "from")]
+    since: Option<SystemTime>,
     /// Starts with the last N records that the bookies have
-    ///
-    /// A gap among them is only a warning.
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "since"])]
     last: Option<u64>,
+    #[command(flatten)]
+    incomplete: AllowIncomplete,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -205,12 +203,11 @@ impl LogCommand {
         client: &Client,
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
-        let guards = Guards::load(config)?;
         match self {
             Self::Write(write) => write.run(client).await,
             Self::Read(read) => read.run(client).await,
             Self::Tail(tail) => tail.run(client).await,
-            Self::Retain(args) => args.run(client, guards).await,
+            Self::Retain(args) => args.run(client).await,
             Self::Trim(args) => args.run(client).await,
             Self::List { filter, sort, output } => list(client, &filter, sort, &output).await,
             Self::Cursors(args) => args.run(client, config).await,
@@ -220,10 +217,7 @@ impl LogCommand {
                 // Read the options only to fail before the prompt if the log does not exist.
                 // If access is denied, the error names the permission that the command needs.
                 log.with_permission_hint(&[Right::Write], log.options()).await?;
-                guards.confirm(
-                    format_args!("log {name}: it will never accept another record"),
-                    yes,
-                )?;
+                confirm(format_args!("log {name}: it will never accept another record"), yes)?;
                 if accept_gap && log.info_of_metadata().await?.is_restored {
                     // Only a takeover leaves the gap, which tells the readers that records may be missing.
                     log.take_over().only_existing().await?.close().await?;
@@ -264,17 +258,24 @@ impl ReadArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
         let mut printer = Printer::new(&self.source.format);
+        let mut omissions = Vec::new();
         if let Some(count) = self.source.last {
-            let info = log.info().await?;
-            printer.print_last(&log, &info, count).await?;
+            client.catalog().check_not_rolled_back().await?;
+            let mut info = log.info().await?;
             if info.may_be_incomplete {
-                warn_of_incomplete_read(&log);
+                // Unlike `info`, `end` waits for a writer that is connected.
+                match log.end().await {
+                    Ok(_) => info = log.info().await?,
+                    Err(Error::Incomplete(why)) => omissions.push(why),
+                    Err(error) => return Err(error.into()),
+                }
             }
-            return Ok(());
+            printer.print_last(&log, &info, count, &mut omissions).await?;
+            return self.source.incomplete.check(&omissions);
         }
 
         // `from` is `None` for a read from the oldest retained record.
-        let from = self.source.start_position(client, &log, self.from).await?;
+        let from = self.source.start_position(client, &log, self.from, &mut omissions).await?;
         // `to` is inclusive, so its default leaves room for the exclusive end `to + 1`.
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
@@ -287,13 +288,16 @@ impl ReadArgs {
         while self.limit.is_none_or(|limit| printed < limit)
             && let Some(record) = records.next().await
         {
+            if let Err(Error::Incomplete(why)) = record {
+                omissions.push(why);
+                break;
+            }
             printer.print(&record?)?;
             printed += 1;
         }
         printer.flush()?;
-        if records.may_be_incomplete() {
-            warn_of_incomplete_read(&log);
-            return Ok(());
+        if !omissions.is_empty() {
+            return self.source.incomplete.check(&omissions);
         }
 
         // Explain an empty result if the read began beyond the end of the log.
@@ -309,42 +313,40 @@ impl ReadArgs {
     }
 }
 
-fn warn_of_incomplete_read(log: &Log) {
-    let advice = log_recovery_advice(log.name());
-    note(format_args!("warning: log {} may have further confirmed records: {advice}", log.name()));
-}
-
 impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
         let mut printer = Printer::new(&self.source.format);
-        let from = self.source.start_position(client, &log, self.from).await?;
+        let mut omissions = Vec::new();
+        let from = self.source.start_position(client, &log, self.from, &mut omissions).await?;
         let records = if let Some(from) = from {
             log.tail(from)
         } else if let Some(count) = self.source.last {
             let info = log.info().await?;
-            printer.print_last(&log, &info, count).await?;
+            printer.print_last(&log, &info, count, &mut omissions).await?;
             log.tail(info.end)
         } else {
             // The command fails for a missing log, for which `tail_new` would wait.
             log.first().await?;
             log.tail_new()
         };
+        self.source.incomplete.check(&omissions)?;
         printer.print_all(records).await
     }
 }
 
 impl SourceArgs {
-    /// Returns the position that `--since` stands for, or else `from`. Returns `None` if neither was given.
+    /// Returns the position that `--since` stands for, or else `from`. Returns `None` if neither was given. Adds to
+    /// `omissions` if records of the period may have been trimmed.
     async fn start_position(
         &self,
         client: &Client,
         log: &Log,
         from: Option<u64>,
+        omissions: &mut Vec<String>,
     ) -> Result<Option<u64>, CommandError> {
-        let Some(since) = self.since else { return Ok(from) };
-        since.note();
-        let time = since.time;
+        let Some(time) = self.since else { return Ok(from) };
+        note_time("--since", time);
         let first = log.position_at(time).await?;
         if let Some(origin) =
             for_advice(restored_times::copied_from(client, log, first)).await.flatten()
@@ -352,70 +354,10 @@ impl SourceArgs {
             let advice = "`inkfast archive read` finds them by their original times";
             restored_times::warn(log, &origin, advice);
         }
-        // The archive is needed only for a warning, so it is opened to fail fast.
-        if let Some(archive) = self.archive.open_without_patience()? {
-            warn_of_archived_records(client, &archive, log.name(), time, first).await;
-        }
+        // The archive is needed only for a message, so it is opened to fail fast.
+        let archive = self.archive.open_without_patience()?;
+        omissions.extend(since::describe_trimmed(client, archive, log.name(), time, first).await?);
         Ok(Some(first))
-    }
-}
-
-/// Warns if the period from `since` on has records before `first`, which only the archive has.
-async fn warn_of_archived_records(
-    client: &Client,
-    archive: &Archive,
-    name: &str,
-    since: SystemTime,
-    first: u64,
-) {
-    // It is enough to check the record just before `first`: is it trimmed, and yet within the period?
-    let Some(previous) = first.checked_sub(1) else { return };
-    let log = client.clone().with_archive(archive.clone()).log(name);
-    let Some(archived_log) = for_advice(archived_as(client, &log, previous)).await.flatten() else {
-        return;
-    };
-
-    let is_in_period = async {
-        match log.read(previous..first).next().await {
-            Some(Ok(record)) => Ok(record.time >= since),
-            Some(Err(Error::Trimmed { .. })) | None => Ok(false),
-            Some(Err(error)) => Err(error),
-        }
-    };
-    let verb = match for_advice(is_in_period).await {
-        Some(false) => return,
-        Some(true) => "has",
-        // The archive has a hole there, fails or is slow. It may still have records of the period.
-        None => "may have",
-    };
-
-    let command = CommandLine::new("archive read")
-        .option("--since", exact_date(since))
-        .option("--to", previous)
-        .option("--id", folder_id(&archived_log))
-        .with_separator()
-        .arg(archive)
-        .arg(&archived_log.name);
-    note(format_args!(
-        "warning: --since sees only the bookies, and the archive {verb} earlier records of this period: read them \
-         with `{command}`"
-    ));
-}
-
-/// Returns the log under which an archive would have a position. Returns `None` unless the position is trimmed.
-async fn archived_as(
-    client: &Client,
-    log: &Log,
-    position: u64,
-) -> Result<Option<LogIdentity>, Error> {
-    let Some(metadata) = client.catalog().log(log.name()).await? else { return Ok(None) };
-    if position >= metadata.value.first() {
-        return Ok(None);
-    }
-    // A restored log may have no folder in the archive yet, so point to its origin if that has the record.
-    match log.origin(metadata.value.id).await? {
-        Some(origin) if position < origin.end => Ok(Some(origin.log)),
-        _ => Ok(Some(log.identity(metadata.value.id)?)),
     }
 }
 
@@ -431,7 +373,8 @@ async fn list(
         if let Some(error) = view.error() {
             note(format_args!("warning: cannot read log {}: {error}", view.name()));
         } else if view.may_be_incomplete() {
-            warn_of_incomplete_read(&client.log(view.name()));
+            let (name, advice) = (view.name(), log_recovery_advice(view.name()));
+            note(format_args!("warning: log {name} may have further confirmed records: {advice}"));
         }
     }
     order.sort(&mut views);
@@ -451,7 +394,6 @@ async fn delete(
     config: Option<&Path>,
     yes: bool,
 ) -> Result<(), CommandError> {
-    let guards = Guards::load(config)?;
     let log = client.log(name);
     let read_metadata =
         async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
@@ -478,7 +420,7 @@ async fn delete(
             }
         }
 
-        guards.confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
+        confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
         // The answer to the prompt applies only to the log that it described.
         if read_metadata().await?.is_some_and(|current| current.id != metadata.id) {
             let why = format!(

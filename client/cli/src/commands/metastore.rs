@@ -11,11 +11,13 @@ use inkfast_metastore::{Error, RemoteMetastore};
 use inkfast_metastore_server::{Founded, found_cluster};
 use uuid::Uuid;
 
+use super::access::OPEN_ACCESS;
 use super::reject_config;
 use crate::config::{self, User};
 use crate::error::{CommandError, ignore_closed_output};
 use crate::output::{Format, Output, Progress, print_line};
 use crate::views::metastore::{StatusView, member_at};
+use inkfast_catalog::access::ALL_CLIENTS;
 
 use backup::Readers;
 
@@ -35,6 +37,9 @@ pub(crate) enum MetastoreCommand {
     /// Creates nothing unless every member in the configuration responds and is empty. Returns once all are voters. If
     /// they already form a cluster, it changes nothing and succeeds, so it is safe to repeat. Requires an admin
     /// certificate.
+    ///
+    /// The new cluster denies access by default: see `inkfast access grant`. A cluster that has had ledgers keeps its
+    /// setting.
     Init,
     /// Prints the Raft members, the leader, and each member's replication progress
     ///
@@ -171,7 +176,17 @@ async fn init(config: Option<&Path>) -> Result<(), CommandError> {
     let Founded { cluster, is_new } = found_cluster(&net, &identity, &members).await?;
     drop(progress);
     let state = if is_new { "created" } else { "exists already" };
-    Ok(print_line(format_args!("cluster {cluster} {state}, with {}", members.join(", ")))?)
+    print_line(format_args!("cluster {cluster} {state}, with {}", members.join(", ")))?;
+
+    let admin = config::connect(User::Admin, config).await?;
+    let catalog = admin.catalog();
+    let mut is_open = !catalog.access_rules().await?.needs_grants();
+    // A cluster that has never issued a ledger id counts as new, because an earlier run may have been interrupted here.
+    if is_open && (is_new || catalog.next_ledger_id().await?.get() == 0) {
+        catalog.change_access(ALL_CLIENTS, |all_clients| all_clients.needs_grants = true).await?;
+        is_open = false;
+    }
+    Ok(print_line(if is_open { OPEN_ACCESS } else { "access is denied by default" })?)
 }
 
 /// Transfers the leadership. Retries while the member responds: under load it can fall behind, and lose the

@@ -6,7 +6,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use inkfast::{Log, LogInfo, Record, Records};
 
 use crate::error::CommandError;
-use crate::output::{note, to_unix_ms};
+use crate::output::to_unix_ms;
 use crate::views::record::RecordView;
 
 /// The capacity of a pipe.
@@ -17,18 +17,43 @@ pub(crate) struct FormatArgs {
     /// Prints the position, epoch and timestamp before each record
     ///
     /// The timestamp is the Unix time in milliseconds.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "json")]
     headers: bool,
-    /// Prints one JSON object per record
-    ///
-    /// The object has the position, the epoch, the time, and the payload as text, or as base64 if it is not UTF-8.
-    #[arg(long, conflicts_with = "headers")]
-    json: bool,
+    #[command(flatten)]
+    json: JsonLines,
     /// Unpacks the records of a batch writer, and prints one command per line
     ///
     /// Headers and JSON objects also have the command's index in the record.
     #[arg(long)]
     commands: bool,
+}
+
+/// The two ways to ask for one JSON object per line.
+#[derive(Clone, Copy, clap::Args)]
+pub(crate) struct JsonLines {
+    /// The output format
+    ///
+    /// With json, each record is one object on a line. It has the record's position or id, its time, and its payload as
+    /// text, or as base64 if that is not UTF-8.
+    #[arg(short = 'o', long, value_enum, value_name = "FORMAT", default_value_t = LineFormat::Raw)]
+    output: LineFormat,
+    /// The same as -o json
+    #[arg(long, conflicts_with = "output")]
+    json: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum LineFormat {
+    /// The payloads, byte for byte
+    Raw,
+    /// One JSON object per line
+    Json,
+}
+
+impl JsonLines {
+    pub(crate) fn is_set(self) -> bool {
+        self.json || self.output == LineFormat::Json
+    }
 }
 
 pub(crate) struct Printer {
@@ -50,7 +75,7 @@ impl Printer {
         for (index, command) in record.commands()?.iter().enumerate() {
             self.print_payload(record, Some(index), command)?;
             // `print_payload` ends the line only for JSON.
-            if !self.format.json && !command.ends_with(b"\n") {
+            if !self.format.json.is_set() && !command.ends_with(b"\n") {
                 self.output.write_all(b"\n")?;
             }
         }
@@ -64,7 +89,7 @@ impl Printer {
         index: Option<usize>,
         bytes: &[u8],
     ) -> io::Result<()> {
-        if self.format.json {
+        if self.format.json.is_set() {
             serde_json::to_writer(&mut self.output, &RecordView::of(record, index, bytes))?;
             return self.output.write_all(b"\n");
         }
@@ -79,12 +104,13 @@ impl Printer {
         self.output.write_all(bytes)
     }
 
-    /// Prints the last records of a log, up to the end in `info`.
+    /// Prints the last records of a log, up to the end in `info`. Adds the gaps among them to `omissions`.
     pub(super) async fn print_last(
         &mut self,
         log: &Log,
         info: &LogInfo,
         count: u64,
+        omissions: &mut Vec<String>,
     ) -> Result<(), CommandError> {
         let positions = &info.positions;
         let mut ranges = positions.last(count).into_iter().peekable();
@@ -99,7 +125,7 @@ impl Printer {
                     from: gap_start,
                     to: gap_end,
                 };
-                note(format_args!("warning: {lost}"));
+                omissions.push(lost.to_string());
             }
         }
         Ok(())

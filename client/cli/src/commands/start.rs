@@ -14,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::reject_config;
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::http::{Exposure, Hosts, HttpConfig, HttpServer};
 use crate::output::{print_line, systemd};
 
 pub(super) use bookie::directories as bookie_directories;
@@ -116,16 +116,15 @@ fn or_path(flag: Option<PathBuf>, file: Option<PathBuf>, config: &Path) -> Optio
     flag.or_else(|| file.map(|path| relative_to(config, path)))
 }
 
-/// Returns the configuration of a daemon's HTTP server, if it has an address for one. `hosts` and `records` are the
-/// options `--http-host` and `--http-records`.
+/// Returns the configuration of a daemon's HTTP server, if it has an address for one. `hosts` is the option
+/// `--http-host`.
 fn http_config(
     address: Option<&String>,
     hosts: &[String],
-    records: bool,
+    exposure: Exposure,
 ) -> Result<Option<HttpConfig>, CommandError> {
     let hosts = Hosts::new(hosts)?;
-    let records = if records { RecordAccess::Anyone } else { RecordAccess::Nobody };
-    Ok(address.map(|address| HttpConfig { address: address.clone(), hosts, records }))
+    Ok(address.map(|address| HttpConfig { address: address.clone(), hosts, exposure }))
 }
 
 fn name_or_names<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {

@@ -1,6 +1,6 @@
 //! Maps requests to responses. The probes and `/metrics` never wait, and are served under any host name.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -20,9 +20,17 @@ const STARTING: &str = "the server is starting";
 
 type Response = hyper::Response<Full<Bytes>>;
 
-/// Who gets the contents of records. No certificate or ACL protects them here.
+/// Who gets more than the probes and the metrics. No certificate or ACL protects anything here.
 #[derive(Clone, Copy)]
-pub(crate) enum RecordAccess {
+pub(crate) struct Exposure {
+    /// Who gets the console and `/status`, which show the names, writers and cursors of all logs.
+    pub(crate) console: Audience,
+    /// Who gets the contents of records.
+    pub(crate) records: Audience,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Audience {
     Nobody,
     Loopback,
     Anyone,
@@ -31,7 +39,7 @@ pub(crate) enum RecordAccess {
 pub(super) struct Routes {
     metrics: Metrics,
     hosts: Hosts,
-    records: RecordAccess,
+    exposure: Exposure,
     /// The cluster, once the daemon has started.
     cluster: OnceLock<Arc<Cluster>>,
     /// The identity of a daemon that is only a client. Such a daemon has no `cluster`, and no console.
@@ -39,8 +47,8 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    pub(super) const fn new(metrics: Metrics, hosts: Hosts, records: RecordAccess) -> Self {
-        Self { metrics, hosts, records, cluster: OnceLock::new(), client: OnceLock::new() }
+    pub(super) const fn new(metrics: Metrics, hosts: Hosts, exposure: Exposure) -> Self {
+        Self { metrics, hosts, exposure, cluster: OnceLock::new(), client: OnceLock::new() }
     }
 
     pub(super) fn set_client(&self, identity: Identity) {
@@ -107,6 +115,11 @@ impl Routes {
 
     /// Serves the console's files and data, including `/status`.
     async fn console(&self, request: &Request<Incoming>, peer: SocketAddr) -> Response {
+        if !self.exposure.console.includes(peer.ip()) {
+            let why = "the console is served only on loopback: use a tunnel, or start the daemon with --http-console to \
+                       serve it to everyone who can reach its HTTP address\n";
+            return text(StatusCode::FORBIDDEN, why);
+        }
         if let Some(host) = request.headers().get(HOST) {
             let host = String::from_utf8_lossy(host.as_bytes());
             if !self.hosts.accepts(&host) {
@@ -129,7 +142,9 @@ impl Routes {
         if query.is_none() && path != "/status" {
             return text(StatusCode::NOT_FOUND, "not found; the console is at /\n");
         }
-        if let (Some(Query::Records), Err(why)) = (query, self.records.check(peer)) {
+        if matches!(query, Some(Query::Records)) && !self.exposure.records.includes(peer.ip()) {
+            let why = "start the daemon with --http-records to serve record contents to everyone who can reach its \
+                       HTTP address\n";
             return text(StatusCode::FORBIDDEN, why);
         }
 
@@ -148,14 +163,28 @@ impl Routes {
     }
 }
 
-impl RecordAccess {
-    fn check(self, peer: SocketAddr) -> Result<(), &'static str> {
+impl Exposure {
+    /// Returns the exposure with the options `--http-console` and `--http-records`. The latter implies the former.
+    pub(crate) const fn of_options(console: bool, records: bool) -> Self {
+        Self {
+            console: if console || records { Audience::Anyone } else { Audience::Loopback },
+            records: if records { Audience::Anyone } else { Audience::Nobody },
+        }
+    }
+}
+
+impl Default for Exposure {
+    fn default() -> Self {
+        Self::of_options(false, false)
+    }
+}
+
+impl Audience {
+    const fn includes(self, peer: IpAddr) -> bool {
         match self {
-            Self::Anyone => Ok(()),
-            Self::Loopback if peer.ip().to_canonical().is_loopback() => Ok(()),
-            Self::Loopback => Err("records are served to loopback clients only\n"),
-            Self::Nobody => Err("start the daemon with --http-records to serve record contents \
-                                 to everyone who can reach its HTTP address\n"),
+            Self::Nobody => false,
+            Self::Loopback => peer.to_canonical().is_loopback(),
+            Self::Anyone => true,
         }
     }
 }

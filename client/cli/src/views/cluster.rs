@@ -61,6 +61,9 @@ pub(crate) struct ClusterView {
     /// refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) repaired_per_second: Option<f64>,
+    /// Whether every client may use every ledger and log. Only the command knows that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) open_access: Option<bool>,
     /// How many logs have an unfinished restore from an archive. The JSON has them among the warnings.
     #[serde(skip)]
     pub(crate) restoring_logs: usize,
@@ -154,6 +157,7 @@ impl ClusterView {
             problems: findings_except(Severity::Warning),
             warnings: findings_except(Severity::Unhealthy),
             repaired_per_second: None,
+            open_access: None,
             restoring_logs: 0,
             down: health.bookies.describe_down(),
         }
@@ -277,11 +281,18 @@ impl fmt::Display for ClusterView {
             write!(f, "\nrepairing {rate:.0} ledgers/s, {seconds_left:.0} s left")?;
         }
 
+        writeln!(f)?;
+        if self.open_access == Some(true) {
+            write!(
+                f,
+                "\naccess    open to every client; `inkfast access close` enforces the ACLs"
+            )?;
+        }
         match self.metadata_mirrors {
-            0 => write!(f, "\n\nmirrors   none yet: only a backup protects the metadata")?,
+            0 => write!(f, "\nmirrors   none yet: only a backup protects the metadata")?,
             count => write!(
                 f,
-                "\n\nmirrors   the metadata can be restored from {}",
+                "\nmirrors   the metadata can be restored from {}",
                 counted(count, "bookie")
             )?,
         }

@@ -112,6 +112,7 @@ pub(crate) async fn all_logs(
     is_wanted: impl Fn(&str) -> bool,
     format: Format,
 ) -> Result<Vec<ListedLog>, Error> {
+    client.catalog().check_not_rolled_back().await?;
     let permissions = Permissions::read(client).await?;
     let mut logs = Vec::new();
     let mut to_read_individually = Vec::new();

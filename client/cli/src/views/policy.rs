@@ -97,8 +97,10 @@ impl fmt::Display for PolicyView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A policy without limits deletes nothing itself. Its archiver only restricts manual trims.
         if let (None, None, Some(archiver)) = (self.age_ms, self.bytes, &self.archived_by) {
-            let consumed = "`log trim --consumed` deletes only what";
-            return write!(f, "until a trim; {consumed} the client {archiver} has archived");
+            return write!(
+                f,
+                "until a trim, which deletes only what the client {archiver} has archived"
+            );
         }
 
         let mut limits = Vec::new();

@@ -189,7 +189,10 @@ impl Disk {
         match record {
             Record::Writer { id, .. } => {
                 let earlier = self.writer.replace(*id);
-                assert!(earlier.is_none_or(|earlier| earlier == *id), "another writer was recorded before");
+                assert!(
+                    earlier.is_none_or(|earlier| earlier == *id),
+                    "another writer was recorded before"
+                );
             }
             Record::Entries(batch) => {
                 for entry in batch.entries() {

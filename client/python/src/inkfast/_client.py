@@ -101,9 +101,9 @@ class BaseClient(Generic[W, R]):
     def _create_ledger(
         self,
         *,
-        ensemble: int = 3,
-        write_quorum: int = 3,
-        ack_quorum: int = 2,
+        ensemble: int | None = None,
+        write_quorum: int | None = None,
+        ack_quorum: int | None = None,
         strict_racks: bool = False,
         survive_rack_loss: bool = False,
         group: str | None = None,
@@ -114,14 +114,13 @@ class BaseClient(Generic[W, R]):
         """Creates a ledger, and returns its only writer.
 
         The ledger is stored on `ensemble` bookies. Each entry is sent to `write_quorum` of them, and is confirmed once
-        `ack_quorum` have made it durable. `strict_racks`, `survive_rack_loss` and `group` constrain the choice of
-        bookies, as they do for a log. Without a `namespace`, the ledger is in "default". `custom_metadata` has at most
-        64 KiB, and no name that starts with "inkfast.".
+        `ack_quorum` have made it durable. The defaults are 3, 3 and 2, as far as the given numbers allow that.
+        `strict_racks`, `survive_rack_loss` and `group` constrain the choice of bookies, as they do for a log. Without
+        a `namespace`, the ledger is in "default". `custom_metadata` has at most 64 KiB, and no name that starts with
+        "inkfast.".
         """
         options = {
-            "ensemble": _convert.number("ensemble", ensemble),
-            "write_quorum": _convert.number("write_quorum", write_quorum),
-            "ack_quorum": _convert.number("ack_quorum", ack_quorum),
+            **_convert.options(_convert.number, ensemble=ensemble, write_quorum=write_quorum, ack_quorum=ack_quorum),
             "strict_racks": _convert.flag("strict_racks", strict_racks),
             "survive_rack_loss": _convert.flag("survive_rack_loss", survive_rack_loss),
             **_convert.options(_convert.text, group=group, namespace=namespace),

@@ -29,6 +29,7 @@ class Code(IntEnum):
     PROPERTIES_CHANGED = 29
     ENTRIES_LOST = 30
     DIVERGED = 32
+    INCOMPLETE = 34
     PENDING = 100
     BAD_HANDLE = 101
     FORKED = 102
@@ -60,6 +61,10 @@ class BudgetFull(Unavailable):
 
 class NotConfirmed(Unavailable):
     """The range ends beyond the last add confirmed of a ledger that is not closed. Retry, or use `tail`."""
+
+
+class Incomplete(Unavailable):
+    """Later records may be confirmed, because the writer has crashed. Take the log over or recover the ledger."""
 
 
 class Ended(Error):
@@ -177,6 +182,7 @@ _CLASSES: dict[int, type[Error]] = {
     Code.LEDGER_DELETED: LedgerDeleted,
     Code.BEYOND_END: BeyondEnd,
     Code.NOT_CONFIRMED: NotConfirmed,
+    Code.INCOMPLETE: Incomplete,
     Code.CURSOR_MOVED: CursorMoved,
     Code.TOO_LARGE: TooLarge,
     Code.WRITER_ENDED: WriterEnded,

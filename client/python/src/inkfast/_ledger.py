@@ -5,7 +5,7 @@ from collections.abc import Callable
 from . import _convert
 from ._calls import Operation, Result, Timeout, call, deadline_after, field, run
 from ._native import Handle, lib
-from ._reader import parse_entries, range_options, tail_options
+from ._reader import parse_entries, read_options, tail_options
 from ._values import Entry, Fragment, LedgerMetadata, LedgerState
 
 
@@ -47,8 +47,8 @@ class BaseLedgerReader:
         """Like `read`, but returns a list, of at most 1 GiB. That costs less for a short range."""
         return fetch(lib.inkfast_ledger_fetch, self._handle, start, end, timeout)
 
-    def _open_range(self, start: int | None, end: int | None) -> Handle:
-        return self._open(range_options(start, end))
+    def _open_range(self, start: int | None, end: int | None, allow_incomplete: bool) -> Handle:
+        return self._open(read_options(start, end, allow_incomplete))
 
     def _open_tail(self, start: int) -> Handle:
         return self._open(tail_options(start))

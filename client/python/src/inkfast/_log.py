@@ -2,19 +2,21 @@
 
 from collections.abc import Callable
 from types import EllipsisType
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from . import _convert
 from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing, run
 from ._convert import Buffer, Duration, Options, Time
 from ._native import Handle, lib
-from ._reader import BaseConsumer, range_options, tail_options
-from ._values import LogInfo, LogOptions, Outcome, Properties, Record, Retention
+from ._reader import BaseConsumer, read_options, tail_options
+from ._values import LogInfo, LogOptions, Outcome, Properties, Record, Retention, Settings
 from ._writer import BaseLogWriter
 
 T = TypeVar("T")
 W = TypeVar("W", bound=BaseLogWriter)
 C = TypeVar("C", bound=BaseConsumer)
+
+_Converters = dict[str, Callable[[str, Any], int | bytes]]
 
 _YEAR_10000_US = 253_402_300_800_000_000
 
@@ -62,7 +64,7 @@ class BaseLog(Generic[W, C]):
         With `only_existing`, it raises `NotFound` instead of creating the log.
         `announce` is published to `leaders` until the writer closes, or until `lease` seconds after a crash.
         The lease is 5 s by default. One below 0.5 s is raised to that, with a warning.
-        `options` replace the log's stored options.
+        The settings that `options` names replace the stored ones.
         """
         native = _writer_options(only_existing, lease, options) | _convert.options(_convert.data, announce=announce)
         if after is None:
@@ -84,15 +86,16 @@ class BaseLog(Generic[W, C]):
     ) -> Operation[W]:
         """Waits until no writer has an announcement, and then takes over. Retries while servers are unavailable.
 
-        With `only_existing`, it raises `NotFound` instead of creating the log, also after a deletion during the wait.
+        Once it has seen the log, it raises `LogDeleted` if that is deleted.
+        With `only_existing`, it raises `NotFound` instead of creating the log.
         """
         native = _writer_options(only_existing, lease, options) | {"announce": _convert.data("announce", announce)}
         return self._call(
             lambda it: self._writer_type(it, self.name), lib.inkfast_campaign, options=native, timeout=timeout
         )
 
-    def _open_range(self, start: int | None, end: int | None) -> Handle:
-        return self._open(range_options(start, end))
+    def _open_range(self, start: int | None, end: int | None, allow_incomplete: bool) -> Handle:
+        return self._open(read_options(start, end, allow_incomplete))
 
     def _open_tail(self, start: int) -> Handle:
         return self._open(tail_options(start))
@@ -127,13 +130,13 @@ class BaseLog(Generic[W, C]):
         return self._call(field("first"), lib.inkfast_first, timeout=timeout)
 
     def _end(self, *, timeout: Timeout = None) -> Operation[int]:
-        """Returns the position of the next record."""
+        """Returns the position of the next record. After a writer's crash, it may raise `Incomplete`."""
         return self._call(field("end"), lib.inkfast_end, timeout=timeout)
 
     def _last(self, *, timeout: Timeout = None) -> Operation[Record | None]:
         """Returns the last record that has not been trimmed, or None if there is none.
 
-        Call it after a takeover. Before, it may miss the last records of a crashed writer, and then logs a warning.
+        Call it after a takeover. Before, it may raise `Incomplete` if the previous writer has crashed.
         """
         return self._call(_decode_last, lib.inkfast_last, timeout=timeout)
 
@@ -153,16 +156,23 @@ class BaseLog(Generic[W, C]):
             lambda result: Outcome(result.number("outcome")), lib.inkfast_outcome, *arguments, timeout=timeout
         )
 
-    def _trim_consumed(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
-        """Like `trim`, but keeps what a cursor or the archiver of the log's policy has not passed."""
-        return self._call(field("first"), lib.inkfast_trim_consumed, _convert.number("before", before), timeout=timeout)
-
     def _trim(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
-        """Deletes the whole segments before a position. Returns the first remaining position."""
+        """Deletes the whole segments before a position. Returns the first remaining position.
+
+        It keeps what a cursor or the archiver of the log's policy has not passed.
+        """
         return self._call(field("first"), lib.inkfast_trim, _convert.number("before", before), timeout=timeout)
 
+    def _trim_consumed(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
+        """The same as `trim`."""
+        return self._trim(before, timeout=timeout)
+
+    def _trim_forced(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
+        """Like `trim`, whatever the cursors and the archiver need."""
+        return self._call(field("first"), lib.inkfast_trim_forced, _convert.number("before", before), timeout=timeout)
+
     def _trim_older(self, time: Time, *, timeout: Timeout = None) -> Operation[int]:
-        """Deletes the segments whose records are all older than a time. Returns the first remaining position."""
+        """Like `trim`, for the segments whose records are all older than a time."""
         time_us = _convert.unix_microseconds("time", time)
         if time_us > _YEAR_10000_US:
             raise ValueError("time is beyond the year 9999: pass seconds, not milliseconds")
@@ -185,7 +195,7 @@ class BaseLog(Generic[W, C]):
         return self._call(_decode_options, lib.inkfast_get_options, timeout=timeout)
 
     def _set_options(self, options: LogOptions, *, timeout: Timeout = None) -> Operation[None]:
-        """Replaces the stored options, from the next takeover on."""
+        """Changes the settings that `options` names, from the next takeover on."""
         return self._call(nothing, lib.inkfast_set_options, options=_encode_options(options), timeout=timeout)
 
     def _retention(self, *, timeout: Timeout = None) -> Operation[Retention]:
@@ -193,7 +203,7 @@ class BaseLog(Generic[W, C]):
         return self._call(_decode_retention, lib.inkfast_retention, timeout=timeout)
 
     def _set_retention(self, retention: Retention, *, timeout: Timeout = None) -> Operation[None]:
-        """Replaces the retention policy."""
+        """Changes the settings that `retention` names. `Retention()` removes the policy."""
         return self._call(nothing, lib.inkfast_set_retention, options=_encode_retention(retention), timeout=timeout)
 
     def _properties(self, *, timeout: Timeout = None) -> Operation[Properties]:
@@ -255,16 +265,22 @@ def _writer_options(only_existing: bool, lease: Duration | None, options: LogOpt
 def _encode_options(options: LogOptions) -> Options:
     if not isinstance(options, LogOptions):
         raise _convert.wrong_type("options", "LogOptions", options)
-    return {
-        "ensemble": _convert.number("ensemble", options.ensemble),
-        "write_quorum": _convert.number("write_quorum", options.write_quorum),
-        "ack_quorum": _convert.number("ack_quorum", options.ack_quorum),
-        "strict_racks": _convert.flag("strict_racks", options.strict_racks),
-        "survive_rack_loss": _convert.flag("survive_rack_loss", options.survive_rack_loss),
-        **_convert.options(_convert.text, group=options.group),
-        "segment_bytes": _convert.number("segment_bytes", options.segment_bytes),
-        "segment_age": _convert.milliseconds("segment_age", options.segment_age),
-    }
+    numbers = dict.fromkeys(("ensemble", "write_quorum", "ack_quorum", "segment_bytes"), _convert.number)
+    flags = dict.fromkeys(("strict_racks", "survive_rack_loss"), _convert.flag)
+    converters: _Converters = {**numbers, **flags, "group": _convert.text, "segment_age": _convert.milliseconds}
+    return _encode_given(options, converters, removable={"group"})
+
+
+def _encode_given(settings: Settings, converters: _Converters, removable: set[str]) -> Options:
+    """Converts the settings that were passed to the constructor. None removes a stored setting that is `removable`."""
+    native: Options = {}
+    for name in vars(settings)["_given"]:
+        value = getattr(settings, name)
+        if value is None and name in removable:
+            native[f"no_{name}"] = 1
+        else:
+            native[name] = converters[name](name, value)
+    return native
 
 
 def _decode_options(result: Result) -> LogOptions:
@@ -283,12 +299,13 @@ def _decode_options(result: Result) -> LogOptions:
 def _encode_retention(retention: Retention) -> Options:
     if not isinstance(retention, Retention):
         raise _convert.wrong_type("retention", "Retention", retention)
-    return {
-        **_convert.options(_convert.milliseconds, age=retention.age),
-        **_convert.options(_convert.number, bytes=retention.bytes),
-        **_convert.options(_convert.text, archived_by=retention.archived_by),
-        "ignores_cursors": _convert.flag("ignores_cursors", retention.ignores_cursors),
+    converters: _Converters = {
+        "age": _convert.milliseconds,
+        "bytes": _convert.number,
+        "archived_by": _convert.text,
+        "ignores_cursors": _convert.flag,
     }
+    return _encode_given(retention, converters, removable={"age", "bytes", "archived_by"})
 
 
 def _decode_retention(result: Result) -> Retention:

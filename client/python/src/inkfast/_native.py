@@ -75,7 +75,7 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_position_at": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_position_at_us": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_outcome": (_HANDLE, *_LOG, _NUMBER, _NUMBER),
-    "inkfast_trim_consumed": (_HANDLE, *_LOG, _NUMBER),
+    "inkfast_trim_forced": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_trim": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_trim_older_us": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_roll": (_HANDLE, *_LOG),

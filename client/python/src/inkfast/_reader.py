@@ -28,6 +28,10 @@ def range_options(start: int | None, end: int | None) -> _convert.Options:
     return {key: _convert.number(name, at) for key, (name, at) in bounds.items() if at is not None}
 
 
+def read_options(start: int | None, end: int | None, allow_incomplete: bool) -> _convert.Options:
+    return range_options(start, end) | {"allow_incomplete": _convert.flag("allow_incomplete", allow_incomplete)}
+
+
 def tail_options(start: int) -> _convert.Options:
     return {"follow": 1, "from": _convert.number("start", start)}
 
@@ -85,10 +89,9 @@ class BaseReader(Generic[T]):
 
     @property
     def may_be_incomplete(self) -> bool:
-        """Whether the read may have omitted the last confirmed records, because the writer has crashed or is frozen.
+        """Whether a read with `allow_incomplete` may have omitted the last confirmed records.
 
-        It is False until the reader has reached its end, and keeps its value after `close`. To get all records, call
-        `Client.recover_ledger` or `Log.take_over`, and read again.
+        It is False until the reader has reached its end, and keeps its value after `close`.
         """
         return self._may_be_incomplete
 

@@ -2,7 +2,7 @@
 
 import builtins
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from datetime import datetime, timedelta, timezone
 from enum import Enum
 from typing import TYPE_CHECKING
@@ -142,8 +142,33 @@ class LogInfo:
 
 
 @dataclass(frozen=True, kw_only=True)
-class LogOptions:
-    """How a log is replicated, and when its writer starts a new segment. A `timedelta` is converted to seconds."""
+class Settings:
+    """Remembers which arguments the constructor has got, because only these replace the stored settings of a log.
+
+    In a copy from `dataclasses.replace`, a further setting counts as passed only if it differs from its default.
+    """
+
+    # This is no field, but `dataclasses.replace` passes the attribute with that name on.
+    _given: InitVar[frozenset[str] | None] = None
+
+    if not TYPE_CHECKING:
+
+        def __new__(cls, *_positional: object, _given: frozenset[str] | None = None, **arguments: object) -> "Settings":
+            settings = super().__new__(cls)
+            given = frozenset(arguments)
+            if _given is not None:
+                # `replace` passes every field, also those that have only their defaults.
+                given = _given.union(name for name in given if arguments[name] != getattr(cls, name))
+            object.__setattr__(settings, "_given", given)
+            return settings
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogOptions(Settings):
+    """How a log is replicated, and when its writer starts a new segment. A `timedelta` is converted to seconds.
+
+    A setting that is not passed keeps its stored value, so the defaults apply only to a new log.
+    """
 
     ensemble: int = 3
     write_quorum: int = 3
@@ -154,7 +179,7 @@ class LogOptions:
     segment_bytes: int = 1 << 30
     segment_age: float = 3600.0
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, _given: frozenset[str] | None) -> None:
         _store_seconds(self, "segment_age")
 
     if TYPE_CHECKING:
@@ -174,8 +199,11 @@ class LogOptions:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Retention:
-    """When records are deleted. None is no limit. A `timedelta` is converted to seconds."""
+class Retention(Settings):
+    """When records are deleted. None is no limit. A `timedelta` is converted to seconds.
+
+    A setting that is not passed keeps its stored value.
+    """
 
     age: float | None = None
     bytes: int | None = None
@@ -183,7 +211,7 @@ class Retention:
     archived_by: str | None = None
     """The client that must have archived a record before it is deleted."""
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, _given: frozenset[str] | None) -> None:
         _store_seconds(self, "age")
 
     if TYPE_CHECKING:

@@ -308,12 +308,14 @@ class Log(_Log):
     _writer_type = LogWriter
     _consumer_type = Consumer
 
-    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
+    def read(
+        self, start: int | None = None, end: int | None = None, *, allow_incomplete: bool = False
+    ) -> Reader[Record]:
         """Reads the confirmed records from `start` up to but excluding `end`; by default, all that remain.
 
-        After a writer's crash, it may omit the last records until a takeover: see `Reader.may_be_incomplete`.
+        After a writer's crash, it may end with `Incomplete` until a takeover, unless `allow_incomplete` is set.
         """
-        return Reader(self._open_range(start, end), parse_records, self.name)
+        return Reader(self._open_range(start, end, allow_incomplete), parse_records, self.name)
 
     def tail(self, start: int) -> Reader[Record]:
         """Reads from a position on, and waits for new records until the log is sealed."""
@@ -342,6 +344,7 @@ class Log(_Log):
     position_at = awaitable(_Log._position_at)
     outcome = awaitable(_Log._outcome)
     trim_consumed = awaitable(_Log._trim_consumed)
+    trim_forced = awaitable(_Log._trim_forced)
     trim = awaitable(_Log._trim)
     trim_older = awaitable(_Log._trim_older)
     roll = awaitable(_Log._roll)
@@ -359,13 +362,15 @@ class Log(_Log):
 class LedgerReader(BaseLedgerReader):
     """A ledger that is open for reading, from `Client.open_ledger` or `Client.recover_ledger`. Tasks can share it."""
 
-    def read(self, start: int | None = None, end: int | None = None) -> Reader[Entry]:
+    def read(
+        self, start: int | None = None, end: int | None = None, *, allow_incomplete: bool = False
+    ) -> Reader[Entry]:
         """Reads the entries from `start` up to but excluding `end`; by default, from 0 through the last add confirmed.
 
         If `end` is beyond that, the iterator raises `BeyondEnd`, or `NotConfirmed` while the ledger is not closed.
-        After a writer's crash, it may omit the last entries until a recovery: see `Reader.may_be_incomplete`.
+        After a writer's crash, it may end with `Incomplete` until a recovery, unless `allow_incomplete` is set.
         """
-        return Reader(self._open_range(start, end), parse_entries, self._id)
+        return Reader(self._open_range(start, end, allow_incomplete), parse_entries, self._id)
 
     def tail(self, start: int) -> Reader[Entry]:
         """Reads from an entry on, and waits for new entries until the ledger is closed."""

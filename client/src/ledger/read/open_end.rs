@@ -3,7 +3,7 @@
 //! Suppose that the entries 0 to 99 are confirmed to a writer, and that the bookies know this of the entries up to 79. A
 //! live writer tells them the rest with its next batch, or a moment later if it is idle, so the reader polls. If the
 //! writer has crashed, the last add confirmed stays at 79. Only a recovery can decide the other entries, and it fences.
-//! So the read ends with entry 79, and says that it may be incomplete.
+//! So the read returns the entries up to 79, and then fails with [`Error::Incomplete`].
 //!
 //! A read up to a given entry polls in the same way, but only until that entry is confirmed.
 
@@ -13,12 +13,12 @@ use futures::future::FusedFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use inkfast_protocol::{EntryId, LedgerState, Places};
 use inkfast_text::shell::CommandLine;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep};
 
 use super::reader::{End, LedgerReader};
 use super::retries::Retries;
 use crate::Error;
-use crate::bookies::HEDGING_DELAY;
+use crate::bookies::{Connections, HEDGING_DELAY};
 use crate::warnings::{Cause, warn_once};
 
 /// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time.
@@ -44,8 +44,22 @@ pub(crate) enum EndSearch {
     Brief,
     /// It then finds out whether a live writer is only waiting for its bookies. That can take as long as the writer waits.
     Thorough,
-    /// It is brief if this entry is then known to be confirmed, so that a read from there can begin. Otherwise it is thorough.
+    /// It is repeated while a writer is connected, until the `quorum` deadline. It suits a caller that fails if it is in
+    /// doubt, which a live writer must not cause.
+    Patient,
+    /// It is brief if this entry is then known to be confirmed, so that a read from there can begin. Otherwise it is patient.
     From(EntryId),
+}
+
+/// What the bookies say about a writer that has not told them whether its last entries are confirmed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriterState {
+    /// It is connected, and no entry after the known end can have been confirmed.
+    OnlySlow,
+    /// It is connected, and may know more than the bookies.
+    Connected,
+    /// No bookie that has responded has its connection.
+    Gone,
 }
 
 impl LedgerReader {
@@ -87,12 +101,12 @@ impl LedgerReader {
         self.connections.runtime().run(self.find_read_end(search)).await
     }
 
-    /// Like [`read_end`](Self::read_end), with the retries of a read.
+    /// Like [`read_end`](Self::read_end), but waits for a connected writer, and has the retries of a read.
     #[doc(hidden)]
     pub async fn last_to_read(&self) -> Result<ReadEnd, Error> {
         let mut retries = Retries::new(self);
         loop {
-            match self.read_end().await {
+            match self.read_end_by(EndSearch::Patient).await {
                 Ok(end) => return Ok(end),
                 Err(error) => retries.after(error).await?,
             }
@@ -119,15 +133,22 @@ impl LedgerReader {
         }
     }
 
-    /// Logs the warning of a read that has reached an end which may be incomplete.
-    pub(super) fn warn_of_incomplete_read(&self) {
-        let advice = self.recovery_advice();
-        tracing::warn!(ledger = %self.id(), "the read may have omitted confirmed entries: {advice}");
+    /// Fails if a read from the entry `first` up to this end may have omitted confirmed entries.
+    #[doc(hidden)]
+    pub fn check_complete(&self, first: EntryId, end: ReadEnd) -> Result<(), Error> {
+        if end.may_be_incomplete {
+            return Err(Error::Incomplete(format!(
+                "ledger {} may have further confirmed entries: {}",
+                self.id(),
+                self.recovery_advice()
+            )));
+        }
+        self.check_forced_end(first)
     }
 
     fn recovery_advice(&self) -> String {
         let command = CommandLine::new("ledger recover").arg(self.id());
-        format!("if the writer has crashed, `recover_ledger` or `{command}` recovers them")
+        advice_on_doubt(&self.connections, "recover_ledger", &command)
     }
 
     /// Finds the last readable entry, and whether confirmed entries may follow it. Makes one attempt, without retries.
@@ -149,16 +170,23 @@ impl LedgerReader {
 
         self.poll_until_confirmed(last_written, has_current_metadata).await?;
         let mut has_all_confirmed = self.is_confirmed_or_closed(last_written);
-        let is_thorough = match search {
-            EndSearch::Brief => false,
-            EndSearch::Thorough => true,
-            EndSearch::From(entry) => !self.is_confirmed_or_closed(Some(entry)),
+        let search = match search {
+            EndSearch::From(entry) if self.is_confirmed_or_closed(Some(entry)) => EndSearch::Brief,
+            EndSearch::From(_) => EndSearch::Patient,
+            search => search,
         };
-        if !has_all_confirmed && is_thorough {
-            let is_writer_slow =
-                self.is_writer_only_slow(last_written, has_current_metadata).await?;
+        let began_at = Instant::now();
+        while !has_all_confirmed && search != EndSearch::Brief {
+            let writer = self.examine_writer(last_written, has_current_metadata).await?;
             // That check has asked the bookies again, so the last add confirmed may have advanced.
-            has_all_confirmed = is_writer_slow || self.is_confirmed_or_closed(last_written);
+            has_all_confirmed =
+                writer == WriterState::OnlySlow || self.is_confirmed_or_closed(last_written);
+            let may_wait = search == EndSearch::Patient
+                && writer == WriterState::Connected
+                && began_at.elapsed() < self.patience;
+            if !may_wait {
+                break;
+            }
         }
 
         // If the metastore is down, the cached ensemble may be outdated, and later entries may be on other bookies.
@@ -252,7 +280,7 @@ impl LedgerReader {
         Ok(())
     }
 
-    /// Returns whether a writer is connected, and the entry after the known end cannot have reached its ack quorum yet.
+    /// Finds out whether a writer is connected, and whether the entry after the known end cannot have reached its ack quorum yet.
     ///
     /// With an ack quorum of 2 of 3, entry 80 may be on one fast disk for seconds. If the other two bookies respond
     /// without it, the read is complete. If one is silent, the writer is waiting for it too, and replaces it within the
@@ -260,17 +288,15 @@ impl LedgerReader {
     ///
     /// Behind a full link, entry 80 may have its quorum, although the bookies have not been told yet. If entry 81 has none,
     /// this call polls only for entry 80.
-    async fn is_writer_only_slow(
+    async fn examine_writer(
         &self,
         last_written: Option<EntryId>,
         has_metastore: bool,
-    ) -> Result<bool, Error> {
+    ) -> Result<WriterState, Error> {
         let metadata = self.metadata();
+        // A fragment begins only after every entry before it is confirmed.
+        self.note_confirmed(metadata.last_fragment().first.previous());
         let next = EntryId::after(self.known_end().last);
-        // The entry may belong to an earlier fragment only if the last add confirmed is outdated.
-        if next < metadata.last_fragment().first {
-            return Ok(false);
-        }
 
         let mut responses = self.ends_on_ensemble(&metadata);
         let mut responded = Places::default();
@@ -293,24 +319,39 @@ impl LedgerReader {
             }
 
             if has_writer && is_unwritten(next, &written) {
-                return Ok(true);
+                return Ok(WriterState::OnlySlow);
             }
             // A writer without these bookies can confirm nothing more, so the other bookies are not worth the wait.
             if !has_writer && metadata.replication.is_fenced_by(responded) {
-                return Ok(false);
+                return Ok(WriterState::Gone);
             }
         }
+
+        let in_doubt_state = if has_writer { WriterState::Connected } else { WriterState::Gone };
 
         let has_silent_bookie = responded.iter().count() < metadata.replication.ensemble();
         if has_silent_bookie {
             self.poll_until_confirmed(last_written, has_metastore).await?;
-            return Ok(false);
+            return Ok(in_doubt_state);
         }
 
         let mut in_doubt = EntryId::each(next..EntryId::after(last_written));
         let unwritten = in_doubt.find(|entry| is_unwritten(*entry, &written));
         let last_possible = unwritten.map_or(last_written, EntryId::previous);
         self.poll_until_confirmed(last_possible, has_metastore).await?;
-        Ok(self.is_confirmed_or_closed(last_possible))
+        let is_only_slow = self.is_confirmed_or_closed(last_possible);
+        Ok(if is_only_slow { WriterState::OnlySlow } else { in_doubt_state })
     }
+}
+
+/// Says what to do about an end that is in doubt. `method` and `command` recover the ledger.
+pub(crate) fn advice_on_doubt(
+    connections: &Connections,
+    method: &str,
+    command: &CommandLine,
+) -> String {
+    if connections.metastore_outage().is_known() {
+        return "the metastore is unreachable, so try again".to_owned();
+    }
+    format!("if the writer has crashed, `{method}` or `{command}` recovers them")
 }

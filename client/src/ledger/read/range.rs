@@ -24,7 +24,7 @@ use super::retries::Retries;
 use crate::bookies::denial;
 use crate::bookies::range_stream::{RangeEvent, RangeStream};
 use crate::bookies::read_budget::ReadAllowance;
-use crate::items::{IncompleteFlag, entry_range};
+use crate::items::entry_range;
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
@@ -39,9 +39,9 @@ const SPEEDUP_MIN: usize = 2;
 
 impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
-    /// confirmed](Self::last_add_confirmed). After a crash of the writer, such a read
-    /// [may be incomplete](Items::may_be_incomplete), and says so. A read to the end of a
-    /// [force-closed](crate::ledger::LedgerMetadata::forced_end) ledger logs a warning.
+    /// confirmed](Self::last_add_confirmed). If confirmed entries may follow, such a read then fails: with
+    /// [`Error::Incomplete`] after a crash of the writer, and with [`Error::EntriesLost`] if the ledger was
+    /// [force-closed](crate::ledger::LedgerMetadata::forced_end).
     ///
     /// The stream stops after the last entry, and [resumes](Items) after a retryable error. If the range extends past the
     /// readable entries, it fails with [`Error::BeyondEnd`] or [`Error::NotConfirmed`], and if it is reversed, with
@@ -54,25 +54,11 @@ impl LedgerReader {
     /// behind other reads of this client does not count. The stream reads up to 8 MiB ahead, within the client's
     /// [budget](crate::Budgets::read_bytes).
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
-        if let Bound::Unbounded = entries.end_bound() {
-            let incomplete = IncompleteFlag::default();
-            let runs = self.read_runs_reporting(entries, Some(incomplete.clone()));
-            return delivery::unpack(runs).reporting(incomplete);
-        }
         delivery::unpack(self.read_runs(entries))
     }
 
     /// Like [`read`](Self::read), without a copy of each entry.
     pub(crate) fn read_runs(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
-        self.read_runs_reporting(entries, None)
-    }
-
-    /// Reads runs. If the range has no end, stores in `incomplete` whether the read may omit confirmed entries.
-    fn read_runs_reporting(
-        &self,
-        entries: impl RangeBounds<EntryId>,
-        incomplete: Option<IncompleteFlag>,
-    ) -> Items<Vec<RunSlice>> {
         // A reversed range is rejected here. The end is resolved in the task, because that may need requests.
         let first = match entry_range(&entries) {
             Ok(range) => range.start,
@@ -82,29 +68,19 @@ impl LedgerReader {
         let end = entries.end_bound().cloned();
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), first, move |mut delivery| async move {
-            let last = match end {
-                Bound::Included(last) => Some(last),
-                Bound::Excluded(end) => end.previous(),
+            let (last, ledger_end) = match end {
+                Bound::Included(last) => (Some(last), None),
+                Bound::Excluded(end) => (end.previous(), None),
                 Bound::Unbounded => {
                     let end = Box::pin(reader.last_to_read()).await?;
-                    if end.may_be_incomplete {
-                        reader.warn_of_incomplete_read();
-                    }
-                    if let Some(incomplete) = incomplete {
-                        incomplete.store(end.may_be_incomplete);
-                    }
-                    end.last
+                    (end.last, Some(end))
                 }
             };
-            let outcome = match last {
-                Some(last) => read(&reader, last, &mut delivery).await,
-                // The range ends before entry 0, or the ledger has no confirmed entry.
-                None => Ok(()),
-            };
-            if let Ok(()) | Err(Error::BeyondEnd { .. }) = outcome {
-                reader.warn_at_forced_end(last);
+            // Without a last entry, the range ends before entry 0, or the ledger has no confirmed entry.
+            if let Some(last) = last {
+                read(&reader, last, &mut delivery).await?;
             }
-            outcome
+            ledger_end.map_or(Ok(()), |end| reader.check_complete(first, end))
         })
     }
 }

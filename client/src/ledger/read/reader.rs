@@ -9,12 +9,12 @@ use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
     VersionedLedger,
 };
-use inkfast_text::shell::CommandLine;
 use inkfast_wire::sync::Mutex;
 use tokio::time::Duration;
 
 use crate::Error;
 use crate::bookies::{Connections, HEDGING_DELAY, ReplicaEnd, denial};
+use crate::error::UNKNOWN_END;
 use crate::warnings::{Cause, warn_once};
 
 /// Reads a ledger: a range of entries with [`read`](Self::read), or entries as they are written with
@@ -176,22 +176,16 @@ impl LedgerReader {
         })
     }
 
-    /// Warns if a read up to `last` has reached the end of a force-closed ledger.
-    pub(super) fn warn_at_forced_end(&self, last: Option<EntryId>) {
-        let is_forced = self.known(|known| {
-            let ledger = &known.metadata.value;
-            // A log reports a gap instead.
-            ledger.forced_end.is_some() && ledger.log.is_none()
-        });
-        let is_for_application = self.replica.is_none();
-        if is_forced && is_for_application && last >= self.known_end().last {
-            let ledger = self.id();
-            let command = CommandLine::new("ledger show").arg(ledger);
-            warn_once!(
-                self.connections, Cause::Incomplete(ledger),
-                %ledger, "the ledger was force-closed, and may have lost confirmed entries at its end: see `{command}`"
-            );
+    /// Fails if a read that has begun at `first`, and has reached the end of the ledger, may have missed entries that were
+    /// lost there.
+    #[doc(hidden)]
+    pub fn check_forced_end(&self, first: EntryId) -> Result<(), Error> {
+        let is_forced = self.has_metadata(|ledger| ledger.forced_end.is_some());
+        if !is_forced || first >= UNKNOWN_END {
+            return Ok(());
         }
+        let from = EntryId::after(self.known_end().last);
+        Err(Error::EntriesLost { ledger: self.id(), from, to: UNKNOWN_END })
     }
 
     /// Returns how many entries are known to be confirmed, and whether the ledger is known to be closed.

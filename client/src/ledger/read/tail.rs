@@ -59,7 +59,7 @@ impl LedgerReader {
     /// confirmed, until the ledger is closed.
     ///
     /// The stream stops after the ledger's last entry, with [`Error::LedgerDeleted`] if the ledger was deleted, with
-    /// [`Error::EntriesLost`] at an entry whose loss an admin has accepted, or
+    /// [`Error::EntriesLost`] at an entry whose loss an admin has accepted and at the end of a force-closed ledger, or
     /// with [`Error::PermissionDenied`] if the client is blocked or loses its permission. If no bookie can return
     /// a confirmed entry, it yields [`Error::Unreadable`] and then [tries again](Items). While no new entry is
     /// confirmed, it waits, even if all bookies and the metastore are unreachable.
@@ -91,16 +91,20 @@ impl LedgerReader {
     /// # }
     /// ```
     pub fn tail(&self, from: EntryId) -> Items<Entry> {
-        delivery::unpack(self.tail_runs(from))
+        let reader = self.clone();
+        let runs =
+            delivery::spawn(self.connections.runtime(), from, move |mut delivery| async move {
+                deliver_to_end(&reader, &mut delivery).await?;
+                reader.check_forced_end(from)
+            });
+        delivery::unpack(runs)
     }
 
-    /// Like [`tail`](Self::tail), without a copy of each entry.
+    /// Like [`tail`](Self::tail), for the reader of a log, which reports a forced end as a gap. It copies no entry.
     pub(crate) fn tail_runs(&self, from: EntryId) -> Items<Vec<RunSlice>> {
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), from, move |mut delivery| async move {
-            deliver_to_end(&reader, &mut delivery).await?;
-            reader.warn_at_forced_end(reader.known_end().last);
-            Ok(())
+            deliver_to_end(&reader, &mut delivery).await
         })
     }
 }

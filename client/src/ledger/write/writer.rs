@@ -39,7 +39,7 @@ const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
 /// The only writer of an open ledger.
 ///
-/// End it with [`flush_and_close`](Self::flush_and_close). Dropping it leaves the ledger open, as a crash does; another
+/// End it with [`close`](Self::close). Dropping it leaves the ledger open, as a crash does; another
 /// client can then recover it. Appends that are still unconfirmed fail with [`Error::Closed`], and may or may not be
 /// in the ledger.
 pub struct LedgerWriter {
@@ -463,13 +463,18 @@ impl LedgerWriter {
     /// If an append has failed, the call fails with the same error. It still tries to close the ledger after its last
     /// confirmed entry, and [`Client::recover_ledger`](crate::Client::recover_ledger) tells where the ledger ends.
     /// After a timeout, calling it again continues the close.
-    pub async fn flush_and_close(&self) -> Result<Option<EntryId>, Error> {
+    pub async fn close(&self) -> Result<Option<EntryId>, Error> {
         let close = async {
             let flushed = self.flush().await;
             let closed = self.close_at_confirmed().await;
             flushed.and(closed)
         };
         self.connections.runtime().run(self.within_close_deadline(close)).await
+    }
+
+    /// The same as [`close`](Self::close).
+    pub async fn flush_and_close(&self) -> Result<Option<EntryId>, Error> {
+        self.close().await
     }
 
     /// Runs a flush and a close until the `close` deadline. That restarts as long as the last entries wait for a link
@@ -496,11 +501,11 @@ impl LedgerWriter {
     /// Closes the ledger at the last add confirmed, without waiting for later entries, and returns that entry.
     ///
     /// **Unconfirmed appends fail, although this call succeeds,** and a warning with their number is logged. Use
-    /// [`flush_and_close`](Self::flush_and_close) to include them.
+    /// [`close`](Self::close) to include them.
     ///
     /// [`Error::Fenced`] means that another client has recovered or deleted the ledger. After a timeout,
     /// calling it again continues the close. Otherwise it returns the same result.
-    pub async fn close(&self) -> Result<Option<EntryId>, Error> {
+    pub async fn close_at_last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
         self.driver.lock().warn_of_appends_failed_by_close();
         self.close_at_confirmed().await
     }

@@ -282,7 +282,7 @@ impl Process {
         }
         let end = writer.close().await?;
         match name {
-            TRIMMED | SINGLE if fastrand::u8(..3) == 0 => log.trim(end).await.map(drop),
+            TRIMMED | SINGLE if fastrand::u8(..3) == 0 => log.trim_forced(end).await.map(drop),
             _ if fastrand::u8(..3) == 0 => log.trim_consumed(end).await.map(drop),
             _ => Ok(()),
         }

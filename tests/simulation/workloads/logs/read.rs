@@ -26,7 +26,7 @@ pub(crate) async fn read(session: Session) {
         if fastrand::u8(..8) == 0 {
             let before = fastrand::u64(..=end);
             session.oracle.logs.on_trim(log.name(), before);
-            match session.call("log.trim", 90, log.trim(before)).await {
+            match session.call("log.trim", 90, log.trim_forced(before)).await {
                 Ok(first) if !session.oracle.logs.may_begin_at(log.name(), first) => {
                     session.oracle.violation(format!("log {} begins at {first}", log.name()));
                 }
@@ -53,13 +53,14 @@ async fn read_from(session: &Session, log: &Log, mut next: u64) {
                 previous = Some(record.position);
                 next = record.position + 1;
             }
-            Some(Err(error)) => return failed(session, log, &error).await,
-            None if next < certain_end => {
+            Some(Err(Error::Incomplete(_))) | None if next < certain_end => {
                 let early =
                     format!("a read of log {} ended at {next}, not {certain_end}", log.name());
                 return session.oracle.violation(early);
             }
-            None if next < confirmed_end && !records.may_be_incomplete() => {
+            Some(Err(Error::Incomplete(_))) => return,
+            Some(Err(error)) => return failed(session, log, &error).await,
+            None if next < confirmed_end => {
                 let silent = format!(
                     "a read of log {} silently ended at {next}, not {confirmed_end}",
                     log.name()

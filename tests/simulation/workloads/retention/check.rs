@@ -14,7 +14,7 @@ pub(crate) async fn delete_open_log(
     let position = writer.append("trimmed").await?.await?;
     let end = log.roll().await?;
     assert!(end > position, "the roll of {name} has ended at {end}, before record {position}");
-    assert_eq!(log.trim(end).await?, end);
+    assert_eq!(log.trim_forced(end).await?, end);
     writer.append("deleted").await?.await?;
     log.delete().await
 }

@@ -46,7 +46,11 @@ impl User {
                 4 if !write => self.check("take over", false, &log.take_over().await),
                 5..9 if may_remove => {
                     let before = [self.any_position(), FAR, FAR][fastrand::usize(..3)];
-                    self.check("trim", delete, &self.remove(Some(before), log.trim(before)).await);
+                    self.check(
+                        "trim",
+                        delete,
+                        &self.remove(Some(before), log.trim_forced(before)).await,
+                    );
                 }
                 9 if may_remove => self.delete().await,
                 _ => {}
@@ -121,7 +125,10 @@ impl User {
 
 /// Returns a policy with either limit, with both, or with none.
 fn any_policy() -> Retention {
-    let policy = Retention::default().with_ignored_cursors(fastrand::u8(..3) == 0);
+    let policy = Retention::default()
+        .without_age()
+        .without_bytes()
+        .with_ignored_cursors(fastrand::u8(..3) == 0);
     let bytes = fastrand::u64(1..400);
     match fastrand::u8(..8) {
         0..3 => policy.with_age(any_age()),

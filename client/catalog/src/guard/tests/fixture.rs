@@ -147,7 +147,10 @@ impl Cluster {
 
     pub(super) async fn retain(&self, age_ms: Option<u64>) {
         let policy = LogRetention { log: self.name.clone(), age_ms, ..LogRetention::default() };
-        self.catalog.set_retention(&self.log().await, &policy).await.unwrap();
+        let log = self.log().await;
+        let (_, unchanged) =
+            self.catalog.retention_or_default(&policy.log, log.value.id).await.unwrap();
+        self.catalog.set_retention(&log, unchanged, &policy).await.unwrap();
     }
 
     pub(super) async fn record_close_times(&self) {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Config};
+use inkfast_archive::internal::is_gap;
 use inkfast_archive::internal::{Archiver, Copied, Pass, Pattern};
 use inkfast_disk::parse_bytes;
 use inkfast_text::shell::CommandLine;
@@ -21,7 +23,7 @@ use crate::commands::checkup::fail_with;
 use crate::commands::start::{StopSignals, print_ready, when_certificate_is_valid};
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::http::{Exposure, Hosts, HttpConfig, HttpServer};
 use crate::output::{Output, Progress, counted, note, records};
 
 /// The longest wait after a failure.
@@ -112,7 +114,7 @@ impl CopyArgs {
         let http = match self.http {
             Some(address) => {
                 let http_config =
-                    HttpConfig { address, hosts: Hosts::new(&[])?, records: RecordAccess::Nobody };
+                    HttpConfig { address, hosts: Hosts::new(&[])?, exposure: Exposure::default() };
                 Some(HttpServer::start(http_config).await?)
             }
             None => None,
@@ -180,7 +182,7 @@ async fn check_cluster(config: &Config, original_id: Option<Uuid>) -> Result<(),
     }
 }
 
-/// Runs a single pass, and prints its result. Fails if any log has failed, or if no log matches at all.
+/// Runs a single pass, and prints its result. Fails if it has left any record out, or if a pattern matches no log.
 async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandError> {
     let view = Mutex::new(PassView::default());
     let progress = Progress::bar("copying logs");
@@ -194,11 +196,7 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
             progress.describe(format!("copying logs, {} MiB so far", view.bytes >> 20));
         }
         Copied::Skipped(log, positions) => {
-            let from = positions.start;
-            let to = positions.end;
-            note(format_args!(
-                "warning: log {log} no longer has the positions from {from} and before {to}, so they are skipped"
-            ));
+            let Range { start: from, end: to } = positions;
             view.lock().skipped.push(Skipped { log: log.to_owned(), from, to });
         }
     };
@@ -208,31 +206,37 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
         archiver.pass(deadline, &on_event).await?;
     drop(progress);
 
-    for log in restoring {
-        note(format_args!("warning: log {log} is left out until its restore has ended"));
-    }
-    for log in unconfirmed {
-        note(format_args!(
-            "warning: the bookies have further records of log {log}, probably of a writer that has crashed; they are \
-             copied after `{command}` or the next takeover",
-            command = CommandLine::new("log roll").arg(&log)
-        ));
-    }
-
+    let view = view.into_inner();
     let mut problems: Vec<_> =
         failed.iter().map(|(log, error)| format!("cannot archive log {log}: {error}")).collect();
-    for pattern in unmatched {
-        let why = format!("no log matches {pattern:?}; `inkfast log list` shows the existing logs");
-        if logs == 0 {
-            problems.push(why);
+    for Skipped { log, from, to } in &view.skipped {
+        let text = format!(
+            "log {log} no longer has the positions from {from} and before {to}, so they are skipped"
+        );
+        // An archive that begins after a trim has no hole, and the gap after a restore has never had records.
+        if *from == 0 || is_gap(&(*from..*to)) {
+            note(format_args!("warning: {text}"));
         } else {
-            note(format_args!("warning: {why}"));
+            problems.push(text);
         }
     }
+    problems.extend(
+        restoring.iter().map(|log| format!("log {log} is left out until its restore has ended")),
+    );
+    problems.extend(unconfirmed.iter().map(|log| {
+        format!(
+            "the bookies have further records of log {log}, probably of a writer that has crashed; they are copied \
+             after `{command}` or the next takeover",
+            command = CommandLine::new("log roll").arg(log)
+        )
+    }));
+    problems.extend(unmatched.iter().map(|pattern| {
+        format!("no log matches {pattern:?}; `inkfast log list` shows the existing logs")
+    }));
 
     let failed =
         failed.into_iter().map(|(log, error)| Failed { log, error: error.to_string() }).collect();
-    output.print(&PassView { logs, failed, ..view.into_inner() })?;
+    output.print(&PassView { logs, failed, ..view })?;
     fail_with(problems)
 }
 

@@ -1,8 +1,5 @@
 //! The checks before a bookie is made read-only or drained.
 //!
-//! A check fails if the [guards](crate::guards) apply, and only warns otherwise, because scripts for release 0.1.1 cannot
-//! pass `--force`. The exceptions are the rules that those scripts do not know.
-//!
 //! A *withdrawal* describes the harm if a bookie stops accepting writes: `blocked` names the ledgers and logs whose
 //! writers could not continue, and `misplaced` the ledgers that would be placed worse.
 
@@ -20,7 +17,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::note;
 
 /// How long a bookie has to respond, before its registration is read again.
@@ -45,9 +41,7 @@ pub(super) enum Liveness {
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Force {
-    /// Proceeds even if open ledgers or logs need the bookie, or if a drain would violate the placement rule of a ledger.
-    /// If standard input is not a terminal, the command proceeds anyway, with a warning,
-    /// unless the configuration has `guard_scripts = true`, or a drain would violate --survive-rack-loss or --group
+    /// Proceeds even if open ledgers or logs need the bookie, or if a drain would violate the placement rule of a ledger
     #[arg(long)]
     force: bool,
 }
@@ -66,23 +60,14 @@ impl Force {
     }
 
     /// Fails if a drain would block writers or misplace ledgers, in the cases that `bookie drain --help` lists.
-    fn refuse_drain(
-        self,
-        withdrawal: &Withdrawal,
-        is_down: bool,
-        guards: Guards,
-    ) -> Result<(), CommandError> {
-        // A bookie that `--survive-rack-loss` needs is always protected, and any other only while it is up and the
-        // guards apply.
-        let protects_writers = withdrawal.is_needed_for_its_rack || (!is_down && guards.apply());
+    fn refuse_drain(self, withdrawal: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
+        // A bookie that `--survive-rack-loss` needs is always protected, and any other only while it is up.
+        let protects_writers = withdrawal.is_needed_for_its_rack || !is_down;
         if protects_writers {
             self.refuse(withdrawal.blocked.as_deref())?;
         }
 
-        // The strict rules are `--survive-rack-loss` and `--group`. They are enforced in scripts too.
-        let protects_placement =
-            withdrawal.violates_strict_rule || (withdrawal.violates_rule && guards.apply());
-        if protects_placement {
+        if withdrawal.violates_rule {
             self.refuse(withdrawal.misplaced.as_deref())?;
         }
         Ok(())
@@ -103,7 +88,7 @@ pub(super) async fn check_read_only(
         return Ok(());
     }
 
-    if Guards::load(config)?.apply() && liveness(catalog, bookie, config).await? != Liveness::Down {
+    if liveness(catalog, bookie, config).await? != Liveness::Down {
         // The command is not forced, so this fails.
         force.refuse(Some(&blocked))?;
     }
@@ -122,7 +107,6 @@ pub(super) async fn check_drain(
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
-    let guards = Guards::load(config)?;
     let mut watch = RosterWatch::start(catalog);
     // The bookies that were down in the previous round.
     let mut previously_down = BTreeSet::new();
@@ -163,7 +147,9 @@ pub(super) async fn check_drain(
             } else {
                 Liveness::Responding
             };
-            force.refuse_drain(&withdrawal, liveness == Liveness::Down, guards)?;
+            // If the bookie returns while the command waits for a spare, the wait continues, and harms nobody.
+            let keeps_waiting = is_waiting && withdrawal.without_target.is_some();
+            force.refuse_drain(&withdrawal, liveness == Liveness::Down || keeps_waiting)?;
 
             if liveness != Liveness::Responding {
                 down.insert(bookie);

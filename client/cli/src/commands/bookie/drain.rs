@@ -18,8 +18,8 @@ use super::checks::{
     Force, Liveness, REGISTRATION_INTERVAL, REGISTRATION_TIMEOUT, cancelled, check_drain, liveness,
 };
 use crate::config::{self, User};
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::{Progress, counted, print_line};
 
 /// How often the progress of a drain is checked.
@@ -52,7 +52,6 @@ pub(super) async fn decommission(
 pub(super) async fn give_up(
     catalog: &Catalog,
     bookie: BookieId,
-    guards: Guards,
     skip_prompt: bool,
 ) -> Result<(), CommandError> {
     let running_error = || {
@@ -66,7 +65,7 @@ pub(super) async fn give_up(
     }
 
     let ledgers = counted(catalog.all_ledgers_of(bookie).await?.len(), "ledger");
-    guards.confirm(
+    confirm(
         format_args!(
             "bookie {bookie} has {ledgers}, and will never be able to start again: entries without another \
              replica will be permanently lost"

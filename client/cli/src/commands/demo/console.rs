@@ -21,7 +21,7 @@ use super::workload::{WORKLOADS, Workload};
 use crate::commands::archive::copy::run_passes;
 use crate::commands::start::StopSignals;
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::http::{Audience, Exposure, Hosts, HttpConfig, HttpServer};
 use crate::monitor::Sampling;
 use crate::output::print_line;
 
@@ -41,7 +41,9 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 /// Starts a cluster and a web console at `address`, and runs the demo until a stop signal or an error.
 pub(super) async fn run(address: String) -> Result<(), CommandError> {
     let mut signals = StopSignals::new()?;
-    let http = HttpConfig { address, hosts: Hosts::new(&[])?, records: RecordAccess::Loopback };
+    // The demo has only the records that it makes up.
+    let exposure = Exposure { console: Audience::Loopback, records: Audience::Loopback };
+    let http = HttpConfig { address, hosts: Hosts::new(&[])?, exposure };
     let mut http = HttpServer::start(http).await?;
     let options = Options { dir: None, bookies: Some(BOOKIES), metastores: Some(MEMBERS) };
     let mut cluster = tokio::select! {

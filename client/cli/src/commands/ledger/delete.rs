@@ -2,12 +2,16 @@
 
 use inkfast::Client;
 use inkfast::ledger::LedgerId;
+use inkfast_catalog::access::{Right, Subject};
+use inkfast_catalog::check_deletable;
+use inkfast_control::permissions::Permissions;
 use inkfast_control::writers::Writer;
 
 use super::writer_lookup::writer_of;
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::{note, print_line};
+use crate::views::key_values::KeyValuesView;
 use crate::views::ledger::LedgerView;
 
 #[derive(clap::Args)]
@@ -20,9 +24,13 @@ pub(crate) struct DeleteArgs {
 }
 
 impl DeleteArgs {
-    pub(super) async fn run(self, client: &Client, guards: Guards) -> Result<(), CommandError> {
+    pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Self { id, yes } = self;
         let metadata = client.ledger_metadata(id).await?;
+        // The command does not announce a deletion that would be refused.
+        check_deletable(&metadata)?;
+        Permissions::read(client).await?.check_any(&[Right::Delete], &Subject::of(&metadata))?;
+
         match writer_of(client, &metadata).await {
             Some(Writer::Connected) => note(format_args!(
                 "warning: the writer of ledger {id} is connected, or has crashed in the last seconds: the deletion \
@@ -35,8 +43,9 @@ impl DeleteArgs {
         }
 
         let summary = LedgerView::new(&metadata).summary();
-        let skips_prompt = yes || !guards.apply();
-        guards.confirm(format_args!("{summary}: it will be permanently deleted"), skips_prompt)?;
+        let custom_metadata = KeyValuesView::new(metadata.application_metadata());
+        let custom_metadata = custom_metadata.lines("  ");
+        confirm(format_args!("{summary}: it will be permanently deleted{custom_metadata}"), yes)?;
         client.delete_ledger(id).await?;
         Ok(print_line(format_args!("ledger {id} deleted"))?)
     }

@@ -5,15 +5,14 @@ use std::io::{self, BufWriter, Write as _};
 
 use inkfast::Client;
 use inkfast::ledger::{LedgerMetadata, LedgerState};
-use inkfast_catalog::access::Right;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::Writer;
 
-use super::scan::{Scan, denial, warn_of_empty_namespace};
+use super::scan::{Scan, warn_of_empty_namespace};
 use crate::commands::bookie_names;
 use crate::error::CommandError;
-use crate::output::{Format, Output, escaped, note};
+use crate::output::{Format, Output, escaped};
 use crate::views::key_values::KeyValuesView;
 use crate::views::ledger::{LedgerView, ROW_HEAD, WriterView};
 
@@ -78,11 +77,7 @@ impl ListArgs {
             has_state && bookie.is_none_or(|bookie| metadata.bookies().contains(&bookie))
         };
         let namespace = self.namespace.as_deref();
-        if let Some(denial) = denial(client, namespace, &[Right::Read, Right::Delete]).await {
-            note(format_args!(
-                "warning: the plain ledgers of this namespace are omitted: {denial}"
-            ));
-        }
+        client.check_may_list(namespace).await?;
         warn_of_empty_namespace(client, namespace).await;
         let mut scan = Scan::new(client, namespace, is_wanted);
         let mut stdout = BufWriter::new(io::stdout().lock());

@@ -11,8 +11,8 @@ use inkfast::ledger::{
     BookieId, EntryId, LedgerId, LedgerReader, LedgerState, RecoveryError, Refusal,
 };
 
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::note;
 
 /// How many lost ranges are shown.
@@ -33,7 +33,6 @@ pub(super) async fn force_close(
     client: &Client,
     id: LedgerId,
     why: &RecoveryError,
-    guards: Guards,
     skip_prompt: bool,
 ) -> Result<LedgerReader, CommandError> {
     note(format_args!("the recovery has failed: reading what is left of ledger {id}"));
@@ -53,7 +52,7 @@ pub(super) async fn force_close(
         describe_bookies(&remains.missing),
     );
 
-    guards.confirm(&loss_report, skip_prompt)?;
+    confirm(&loss_report, skip_prompt)?;
     let reader = client.force_end(&remains, loss_report).await?;
     warn_of_awaited(id, &remains);
     Ok(reader)

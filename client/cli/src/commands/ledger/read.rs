@@ -2,14 +2,13 @@
 
 use std::io::{self, BufWriter, StdoutLock, Write as _};
 
+use inkfast::internal::UNKNOWN_END;
 use inkfast::ledger::{Entry, EntryId, LedgerId, LedgerReader};
 use inkfast::{Client, Error, Items};
-use inkfast_text::shell::CommandLine;
 
-use crate::commands::records::{check_range, next_or_flush};
+use crate::commands::omissions::AllowIncomplete;
+use crate::commands::records::{JsonLines, check_range, next_or_flush};
 use crate::error::CommandError;
-use crate::output::note;
-use crate::views::ledger::ledger_recovery_advice;
 use crate::views::record::EntryView;
 
 #[derive(clap::Args)]
@@ -36,20 +35,19 @@ struct SourceArgs {
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
     /// Starts with the last N confirmed entries
-    ///
-    /// Lost entries between them are only a warning.
     #[arg(long, value_name = "N", conflicts_with = "from")]
     last: Option<u64>,
-    /// Prints one JSON object per entry
-    ///
-    /// The object has the id, the time, and the payload as text, or as base64 if it is not UTF-8.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    incomplete: AllowIncomplete,
+    #[command(flatten)]
+    json: JsonLines,
 }
 
 struct Printer {
     output: BufWriter<StdoutLock<'static>>,
     is_json: bool,
+    /// The descriptions of the entries that may be missing from the output.
+    omissions: Vec<String>,
 }
 
 impl ReadArgs {
@@ -58,58 +56,54 @@ impl ReadArgs {
     }
 
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let SourceArgs { id, from, last: count, json } = self.source;
+        let SourceArgs { id, from, last: count, incomplete, json } = self.source;
         let reader = client.open_ledger(id).await?;
         let mut printer = Printer::new(json);
         let from = EntryId::new(from);
         if let Some(to) = self.to {
-            let to = EntryId::new(to);
-            let printed = printer.print_all(reader.read(from..=to)).await;
-            if reader.metadata().entry_count().is_some_and(|count| count <= to.next().get()) {
-                warn_of_forced_end(&reader);
-            }
-            return printed;
+            return printer.print_all(reader.read(from..=EntryId::new(to))).await;
         }
 
         let end = reader.last_to_read().await?;
-        let printed = if let Some(count) = count {
-            printer.print_last(&reader, EntryId::after(end.last), count).await
-        } else if end.last.is_none() && from == EntryId::FIRST {
-            // Reading an empty ledger from its start is not an error.
-            Ok(())
-        } else {
-            // If `from` is beyond the end, the read fails with the right error.
-            let to = end.last.unwrap_or(from).max(from);
-            printer.print_all(reader.read(from..=to)).await
-        };
-        if end.may_be_incomplete {
-            let advice = ledger_recovery_advice(id.get());
-            note(format_args!("warning: ledger {id} may have further confirmed entries: {advice}"));
+        let omission = reader.check_complete(from, end).err();
+        if let Some(count) = count {
+            printer.print_last(&reader, EntryId::after(end.last), count).await?;
+        } else if let Some(last) = end.last.filter(|last| from <= *last) {
+            printer.print_all(reader.read(from..=last)).await?;
+        } else if from != EntryId::FIRST && omission.is_none() {
+            // `from` is beyond the end, so this read fails with the right error.
+            printer.print_all(reader.read(from..=from)).await?;
         }
-        warn_of_forced_end(&reader);
-        printed
+        printer.omissions.extend(omission.map(|error| error.to_string()));
+        incomplete.check(&printer.omissions)
     }
 }
 
 impl TailArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let SourceArgs { id, from, last: count, json } = self.source;
+        let SourceArgs { id, from, last: count, incomplete, json } = self.source;
         let reader = client.open_ledger(id).await?;
         let mut printer = Printer::new(json);
         let mut from = EntryId::new(from);
         if let Some(count) = count {
-            from = EntryId::after(reader.last_to_read().await?.last);
+            from = EntryId::after(reader.read_end().await?.last);
             printer.print_last(&reader, from, count).await?;
+            incomplete.check(&printer.omissions)?;
         }
-        printer.print_all(reader.tail(from)).await?;
-        warn_of_forced_end(&reader);
-        Ok(())
+        match printer.print_all(reader.tail(from)).await {
+            Err(CommandError::Client(error @ Error::EntriesLost { to: UNKNOWN_END, .. })) => {
+                printer.output.flush()?;
+                incomplete.check(&[error.to_string()])
+            }
+            printed => printed,
+        }
     }
 }
 
 impl Printer {
-    fn new(is_json: bool) -> Self {
-        Self { output: BufWriter::new(io::stdout().lock()), is_json }
+    fn new(json: JsonLines) -> Self {
+        let output = BufWriter::new(io::stdout().lock());
+        Self { output, is_json: json.is_set(), omissions: Vec::new() }
     }
 
     /// Prints entries until there are no more.
@@ -120,7 +114,7 @@ impl Printer {
         Ok(self.output.flush()?)
     }
 
-    /// Prints the last `count` entries before `end` that are not lost, and warns of the lost ones from there on.
+    /// Prints the last `count` entries before `end` that are not lost, and notes the lost ones from there on.
     async fn print_last(
         &mut self,
         reader: &LedgerReader,
@@ -133,7 +127,7 @@ impl Printer {
             match self.print_all(reader.read(from..end)).await {
                 Err(CommandError::Client(error @ Error::EntriesLost { to, .. })) => {
                     self.output.flush()?;
-                    note(format_args!("warning: {error}"));
+                    self.omissions.push(error.to_string());
                     from = to;
                 }
                 result => return result,
@@ -149,17 +143,6 @@ impl Printer {
         }
         serde_json::to_writer(&mut self.output, &EntryView::new(entry.header(), &payload))?;
         self.output.write_all(b"\n")
-    }
-}
-
-/// Warns if the ledger was force-closed. Call this after a read to its end.
-fn warn_of_forced_end(reader: &LedgerReader) {
-    if reader.metadata().forced_end.is_some() {
-        let id = reader.id();
-        let command = CommandLine::new("ledger show").arg(id);
-        note(format_args!(
-            "warning: ledger {id} was force-closed, and may have lost confirmed entries at its end: see `{command}`"
-        ));
     }
 }
 

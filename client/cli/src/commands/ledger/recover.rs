@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use super::loss;
 use super::recover_many::{RecoverMany, Selection};
-use super::recoverability::warn_if_unrecoverable;
+use super::recoverability::{name_silent_bookies, warn_if_unrecoverable};
 use super::writer_lookup::writer_of;
 use crate::advice::for_advice;
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
-use crate::output::{Format, Output, note, print_line, say_if_long};
+use crate::output::{Format, Output, note, print_line};
 use crate::views::ledger::{LedgerView, WriterView};
 
 #[derive(clap::Args)]
@@ -30,7 +30,7 @@ pub(crate) struct RecoverArgs {
     /// too, and is safely fenced.
     #[arg(long, group = "many")]
     abandoned: bool,
-    /// Closes all ledgers that are in recovery, and leaves open ledgers alone
+    /// Closes all ledgers that are in recovery. Leaves open ledgers alone, and fails if one of them may be abandoned
     #[arg(long, group = "many")]
     all: bool,
     /// Limits --abandoned or --all to the ledgers of this namespace
@@ -45,7 +45,7 @@ pub(crate) struct RecoverArgs {
     ///
     /// If recovery fails, the command closes the ledger after its last readable entry. This can lose confirmed entries,
     /// so it shows what is lost, and prompts for confirmation. In a closed ledger, it shows the entries that no bookie
-    /// has, and gives them up only with --yes.
+    /// has, and prompts too.
     ///
     /// Check `inkfast status` afterwards. If one of the ledger's bookies returns with lost entries, repeat the command
     /// to take them back.
@@ -67,7 +67,7 @@ struct Preview<'a> {
 }
 
 impl RecoverArgs {
-    pub(super) async fn run(self, client: &Client, guards: Guards) -> Result<(), CommandError> {
+    pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Self { id, abandoned, namespace, dry_run, output, accept_loss, yes, .. } = self;
         let Some(id) = id else {
             let selection = if abandoned { Selection::Abandoned } else { Selection::InRecovery };
@@ -80,27 +80,27 @@ impl RecoverArgs {
         if accept_loss {
             loss::announce_recovery(client, id).await?;
         }
-        if let Some(metadata) = for_advice(client.ledger_metadata(id)).await
-            && writer_of(client, &metadata).await == Some(Writer::Connected)
+        let metadata = for_advice(client.ledger_metadata(id)).await;
+        if let Some(metadata) = &metadata
+            && writer_of(client, metadata).await == Some(Writer::Connected)
         {
             note(format_args!(
                 "warning: the writer of ledger {id} is connected, or has crashed in the last seconds: fencing it"
             ));
         }
-        let mut is_preview = false;
-        let waiting =
-            "waiting to recover the ledger: `inkfast status` shows whether its bookies are down";
-        let reader = match say_if_long(waiting, client.recover_ledger(id)).await {
+        let recovered = tokio::select! {
+            recovered = client.recover_ledger(id) => recovered,
+            never = name_silent_bookies(client, metadata.as_ref()) => match never {},
+        };
+        let reader = match recovered {
             Err(Error::NotRecovered { why, .. }) if accept_loss => {
-                loss::force_close(client, id, &why, guards, yes).await?
+                loss::force_close(client, id, &why, yes).await?
             }
             // The ledger is closed, but may still have entries that no bookie has.
             Ok(reader) if accept_loss => match loss::examine(client, &reader).await? {
-                Some(remains) if yes => client.accept_losses(&remains).await?,
-                // Scripts of earlier releases expect neither a prompt nor a failure here.
-                Some(_) => {
-                    is_preview = true;
-                    reader
+                Some(remains) => {
+                    confirm(format_args!("ledger {id} gives up exactly these entries"), yes)?;
+                    client.accept_losses(&remains).await?
                 }
                 None => reader,
             },
@@ -111,12 +111,6 @@ impl RecoverArgs {
         match output.format {
             Format::Table => print_line(view.summary())?,
             Format::Json => output.print(&view)?,
-        }
-        // This comes last, because "ledger 7 closed" reads as if the work were done.
-        if is_preview {
-            note(
-                "warning: this was a preview, and the entries were not given up: add --yes to accept the loss",
-            );
         }
         Ok(())
     }

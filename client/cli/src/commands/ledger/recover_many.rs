@@ -114,22 +114,28 @@ impl RecoverMany {
         } else {
             format!("{} closed", counted(closed, "ledger"))
         })?;
-        self.mention(&left_open);
+        let mut problems = self.describe_undone(&left_open);
+        if left_open.connected > 0 {
+            note(format_args!(
+                "left {} with a connected writer",
+                counted(left_open.connected, "open ledger")
+            ));
+        }
         if let Format::Json = self.output.format {
             let report = Report { dry_run: self.dry_run, closed, failed, ledgers, left_open };
             print_line(serde_json::to_string_pretty(&report).map_err(std::io::Error::from)?)?;
         }
 
-        match (failed, self.selection) {
-            (0, _) => Ok(()),
-            (_, Selection::InRecovery) => {
-                Err(CommandError::Failed(format!("{failed} ledgers are still in recovery")))
-            }
-            (_, Selection::Abandoned) => Err(CommandError::Failed(format!(
+        if failed > 0 {
+            problems.push(format!(
                 "{} could not be recovered: resolve the errors, and repeat the command",
                 counted(failed, "ledger")
-            ))),
+            ));
         }
+        if self.dry_run {
+            problems.drain(..).for_each(note);
+        }
+        if problems.is_empty() { Ok(()) } else { Err(CommandError::Failed(problems.join("; "))) }
     }
 
     /// Fails if the client may not recover the ledgers of the namespace, because a scan would just omit them.
@@ -240,8 +246,9 @@ impl RecoverMany {
         }
     }
 
-    /// Says which open ledgers remain, and what recovers them.
-    fn mention(&self, &LeftOpen { connected, none, unknown }: &LeftOpen) {
+    /// Describes the open ledgers that remain although they may have no writer, and says what recovers them.
+    fn describe_undone(&self, &LeftOpen { none, unknown, .. }: &LeftOpen) -> Vec<String> {
+        let mut undone = Vec::new();
         let left = |count| format!("left {}", counted(count, "open ledger"));
         if none > 0 {
             let mut command = CommandLine::new("ledger recover --abandoned");
@@ -253,18 +260,16 @@ impl RecoverMany {
             } else {
                 ""
             };
-            note(format_args!("{} without a writer{since}: run `{command}`", left(none)));
+            undone.push(format!("{} without a writer{since}: run `{command}`", left(none)));
         }
         if unknown > 0 {
-            note(format_args!(
-                "warning: {} whose bookies cannot tell whether there is a writer: see `inkfast status`, or name \
-                 each ledger whose writer has crashed",
+            undone.push(format!(
+                "{} whose bookies cannot tell whether there is a writer: see `inkfast status`, or name each ledger \
+                 whose writer has crashed",
                 left(unknown)
             ));
         }
-        if connected > 0 {
-            note(format_args!("{} with a connected writer", left(connected)));
-        }
+        undone
     }
 }
 

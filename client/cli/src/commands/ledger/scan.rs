@@ -48,7 +48,10 @@ impl<'a> Scan<'a> {
     pub(super) async fn next_page(
         &mut self,
     ) -> Result<Option<Vec<(LedgerMetadata, Option<Writer>)>>, Error> {
-        let Some(page) = self.pages.try_next().await? else { return Ok(None) };
+        let Some(page) = self.pages.try_next().await? else {
+            self.client.catalog().check_not_rolled_back().await?;
+            return Ok(None);
+        };
         let roster = self.client.catalog().roster().await?;
         let mut writers = self.writers.writers(&roster, &page).await;
         let with_writer = |metadata: LedgerMetadata| {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::{Client, Group, LogOptions, Replication};
+use inkfast::{Client, Group, LogOptions};
 use inkfast_catalog::access::Right;
 use inkfast_control::failover::{Failover, Takeover};
 use inkfast_disk::parse_bytes;
@@ -15,9 +15,10 @@ use super::selection::{Batch, Selection};
 use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::output::{Output, note};
-use crate::times::parse_age;
 use crate::views::key_values::KeyValuesView;
 use crate::views::log_options::OptionsView;
+use inkfast::config::parse_duration;
+use inkfast::internal::ReplicationChange;
 
 #[derive(clap::Args)]
 pub(crate) struct OptionsArgs {
@@ -75,7 +76,7 @@ pub(super) struct OptionChanges {
     #[arg(help_heading = "Segments")]
     segment_bytes: Option<u64>,
     /// Starts a new segment at this age [default for a new log: 1h]
-    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     #[arg(help_heading = "Segments")]
     segment_age: Option<Duration>,
 }
@@ -100,7 +101,7 @@ impl OptionsArgs {
             Some(name) => self.output.print(&self.change(client, name).await?).map_err(Into::into),
             None => {
                 // Validate the numbers first, so that a mistake is reported once, and not as a failure of each log.
-                self.changes.replication()?;
+                self.changes.options()?;
                 let names = self.logs.matches(client).await?;
                 let views = batch
                     .run(names.iter().map(|name| (name.clone(), self.change(client, name))))
@@ -116,7 +117,8 @@ impl OptionsArgs {
     /// cluster could not take the log over with these options.
     async fn change(&self, client: &Client, name: &str) -> Result<SettingsView, CommandError> {
         let log = client.log(name);
-        let options = self.changes.apply(name, log.options().await?)?;
+        let changes = self.changes.options()?;
+        let options = changes.over(log.options().await?);
         options.rule().check()?;
         let has_changes = !self.changes.is_empty() || !self.properties.is_empty();
         // A dry run writes nothing, so only an explicit check reveals a missing permission.
@@ -126,10 +128,7 @@ impl OptionsArgs {
 
         let properties = self.properties.apply(&log, self.logs.dry_run).await?;
         if !self.changes.is_empty() && !self.logs.dry_run {
-            // If takeovers warn about the inherited replication, a change of other options must not mark it as chosen.
-            let is_replication_set =
-                self.changes.has_replication() || log.replication_warning().await?.is_none();
-            log.store_options(options, is_replication_set).await?;
+            log.set_options(changes).await?;
         }
 
         let catalog = client.catalog();
@@ -172,50 +171,27 @@ impl OptionChanges {
         self.ensemble.is_some() || self.write_quorum.is_some() || self.ack_quorum.is_some()
     }
 
-    /// Returns the given replication. The missing numbers have the defaults of a new log, so that the result does not
-    /// depend on the log.
-    fn replication(&self) -> Result<Replication, CommandError> {
-        let ensemble = self.ensemble.unwrap_or(Replication::DEFAULT.ensemble());
-        let write_quorum = self.write_quorum.unwrap_or(Replication::DEFAULT.write_quorum());
-        let ack_quorum = self.ack_quorum.unwrap_or(Replication::DEFAULT.ack_quorum());
-        Replication::new(ensemble, write_quorum, ack_quorum).map_err(CommandError::Usage)
-    }
-
-    /// Returns the options of a log with these changes.
-    pub(super) fn apply(&self, log: &str, stored: LogOptions) -> Result<LogOptions, CommandError> {
-        let replication =
-            if self.has_replication() { self.replication()? } else { stored.replication };
-        self.warn_if_lowered(log, stored.replication, replication);
-
-        // Each setting keeps its stored value, unless its option or the `--no-` form of it was given.
-        let strict_racks = self.strict_racks || (stored.strict_racks && !self.no_strict_racks);
-        let survive_rack_loss =
-            self.survive_rack_loss || (stored.survive_rack_loss && !self.no_survive_rack_loss);
-        let group = if self.no_group { None } else { self.group.or(stored.group) };
-        Ok(stored
-            .with_replication(replication)
-            .with_strict_racks(strict_racks)
-            .with_survive_rack_loss(survive_rack_loss)
-            .with_group(group)
-            .with_segment_bytes(self.segment_bytes.unwrap_or(stored.segment_bytes))
-            .with_segment_age(self.segment_age.unwrap_or(stored.segment_age)))
-    }
-
-    /// Warns if a number that was not given has fallen to its default.
-    /// For example, `--ensemble 6` alone lowers a stored write quorum of 5 to 3.
-    fn warn_if_lowered(&self, log: &str, before: Replication, after: Replication) {
-        let is_lowered = |given: Option<usize>, number: fn(&Replication) -> usize| {
-            given.is_none() && number(&after) < number(&before)
-        };
-        if is_lowered(self.ensemble, Replication::ensemble)
-            || is_lowered(self.write_quorum, Replication::write_quorum)
-            || is_lowered(self.ack_quorum, Replication::ack_quorum)
-        {
-            note(format_args!(
-                "warning: the replication falls from {before} to {after} for log {log}, because the numbers that are not \
-                 given get their defaults: to keep them, pass --ensemble, --write-quorum and --ack-quorum together"
-            ));
+    /// Returns options in which only the settings of these arguments count as given.
+    pub(super) fn options(&self) -> Result<LogOptions, CommandError> {
+        let change = ReplicationChange::new(self.ensemble, self.write_quorum, self.ack_quorum)
+            .map_err(CommandError::Usage)?;
+        let mut options = LogOptions::default().with_replication_change(change);
+        if self.strict_racks || self.no_strict_racks {
+            options = options.with_strict_racks(self.strict_racks);
         }
+        if self.survive_rack_loss || self.no_survive_rack_loss {
+            options = options.with_survive_rack_loss(self.survive_rack_loss);
+        }
+        if self.group.is_some() || self.no_group {
+            options = options.with_group(self.group);
+        }
+        if let Some(bytes) = self.segment_bytes {
+            options = options.with_segment_bytes(bytes);
+        }
+        if let Some(age) = self.segment_age {
+            options = options.with_segment_age(age);
+        }
+        Ok(options)
     }
 }
 

@@ -12,11 +12,11 @@ use serde::Serialize;
 
 use super::selection::{Batch, Selection};
 use crate::advice::for_advice;
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::{Output, counted, note};
-use crate::times::parse_age;
-use crate::views::policy::{PolicyView, duration, size};
+use crate::views::policy::PolicyView;
+use inkfast::config::parse_duration;
 
 #[derive(clap::Args)]
 pub(crate) struct RetainArgs {
@@ -24,21 +24,33 @@ pub(crate) struct RetainArgs {
     logs: Selection,
     /// Deletes records older than this, such as 12h, 7d, 2w or 1y
     ///
-    /// The unit m means minutes, and y 365 days. A number without a unit means seconds.
-    #[arg(long, value_name = "DURATION", value_parser = |text: &str| Limit::parse(text, parse_age))]
-    age: Option<Limit<Duration>>,
+    /// The unit m means minutes, and y 365 days.
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
+    age: Option<Duration>,
+    /// Removes the limit of age
+    #[arg(long, conflicts_with_all = ["age", "forever"], hide_short_help = true)]
+    no_age: bool,
     /// Deletes the oldest segments as long as at least this many bytes remain, such as 100GiB
-    #[arg(long, value_name = "BYTES", value_parser = |text: &str| Limit::parse(text, parse_bytes))]
-    bytes: Option<Limit<u64>>,
+    #[arg(long, value_name = "BYTES", value_parser = parse_size_with_unit)]
+    bytes: Option<u64>,
+    /// Removes the limit of size
+    #[arg(long, conflicts_with_all = ["bytes", "forever"], hide_short_help = true)]
+    no_bytes: bool,
     /// Deletes records even if a cursor has not passed them
     #[arg(long, conflicts_with = "forever")]
     ignore_cursors: bool,
+    /// Waits for the cursors again
+    #[arg(long, conflicts_with_all = ["ignore_cursors", "forever"], hide_short_help = true)]
+    no_ignore_cursors: bool,
     /// Deletes only the records that this client has archived
     ///
     /// The client must have copied them with `archive copy`, even with --ignore-cursors. The option also holds `log
-    /// trim --consumed` back, and needs no limit for that.
+    /// trim` back, and needs no limit for that.
     #[arg(long, value_name = "CLIENT", conflicts_with = "forever")]
     archived_by: Option<ClientName>,
+    /// Stops waiting for the client of --archived-by
+    #[arg(long, conflicts_with_all = ["archived_by", "forever"], hide_short_help = true)]
+    no_archiver: bool,
     /// Removes the retention policy, so that all records are kept
     #[arg(long, conflicts_with_all = ["age", "bytes"])]
     forever: bool,
@@ -47,13 +59,6 @@ pub(crate) struct RetainArgs {
     yes: bool,
     #[command(flatten)]
     output: Output,
-}
-
-/// A limit as it was typed.
-#[derive(Clone, Copy)]
-struct Limit<T> {
-    value: T,
-    has_unit: bool,
 }
 
 /// The printed policy and its effect. The field names are part of the JSON output.
@@ -73,24 +78,22 @@ struct RetainView {
 
 impl RetainArgs {
     /// Sets the policy of the selected logs, and prints its effect. Without a new policy, prints the stored one.
-    pub(super) async fn run(&self, client: &Client, guards: Guards) -> Result<(), CommandError> {
+    pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
         let new_policy = self.policy()?;
-        self.warn_of_missing_units();
         let to_store = if self.logs.dry_run { None } else { new_policy };
 
         let outcome = match &self.logs.name {
             Some(name) => {
                 let view = self.preview(client, name, new_policy).await?;
                 if let Some(new_policy) = to_store {
-                    // For a single log, an unguarded script needs no `--yes`.
-                    if view.expired_records > 0 && !self.yes && guards.apply() {
-                        guards.confirm(format_args!("with this policy, {view}"), self.yes)?;
+                    if (view.expired_records > 0 || view.drops_protection) && !self.yes {
+                        confirm(format_args!("with this policy, {view}"), self.yes)?;
                     }
                     client.log(name).set_retention(new_policy).await?;
                 }
                 self.output.print(&view).map_err(Into::into)
             }
-            None => self.run_matching(client, guards, new_policy, to_store).await,
+            None => self.run_matching(client, new_policy, to_store).await,
         };
         self.logs.note_dry_run();
         outcome
@@ -101,7 +104,6 @@ impl RetainArgs {
     async fn run_matching(
         &self,
         client: &Client,
-        guards: Guards,
         new_policy: Option<Retention>,
         to_store: Option<Retention>,
     ) -> Result<(), CommandError> {
@@ -117,7 +119,7 @@ impl RetainArgs {
             if records > 0 || unprotected > 0 {
                 let logs = counted(views.len(), "log");
                 let unprotected = counted(unprotected, "log");
-                guards.confirm(
+                confirm(
                     format_args!(
                         "for {logs}, this policy deletes {records} records now, and stops waiting for the archiver or the cursors of \
                          {unprotected}; --dry-run lists the logs"
@@ -158,7 +160,7 @@ impl RetainArgs {
 
         warn_of_large_segments(&log, &status).await;
         let will_wait_for_cursors =
-            !self.forever && new_policy.is_some_and(|new_policy| !new_policy.ignores_cursors);
+            !self.forever && new_policy.is_some() && !status.retention.ignores_cursors;
         match status.retention.archived_by {
             Some(archiver) => {
                 for_advice(warn_of_archiver(client, name, archiver)).await;
@@ -169,24 +171,20 @@ impl RetainArgs {
             None => {}
         }
 
-        // A new policy replaces the whole old one. `--forever` deletes nothing, so it needs no warning about that.
-        let mut drops_protection = false;
-        if let Some(new_policy) = new_policy
-            && !self.forever
-        {
-            for warning in removal_warnings(old_policy, new_policy) {
-                note(format_args!("warning: log {name}: {warning}"));
-            }
-            let stops_waiting_for_cursors = new_policy.ignores_cursors
-                && !old_policy.ignores_cursors
-                && !log.cursors().await?.is_empty();
-            if stops_waiting_for_cursors {
-                note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
-            }
-            let drops_archiver = old_policy.archived_by.is_some()
-                && new_policy.archived_by != old_policy.archived_by;
-            drops_protection = stops_waiting_for_cursors || drops_archiver;
+        let new_policy = status.retention;
+        let stops_waiting_for_cursors = new_policy.ignores_cursors
+            && !old_policy.ignores_cursors
+            && !log.cursors().await?.is_empty();
+        if stops_waiting_for_cursors {
+            note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
         }
+        // This also counts for `--forever`, because the archiver holds trims back too.
+        let dropped_archiver =
+            old_policy.archived_by.filter(|_| new_policy.archived_by != old_policy.archived_by);
+        if let Some(archiver) = dropped_archiver {
+            note(format_args!("warning: log {name} no longer waits for the archiver {archiver}"));
+        }
+        let drops_protection = stops_waiting_for_cursors || dropped_archiver.is_some();
 
         Ok(RetainView {
             log: name.to_owned(),
@@ -198,62 +196,55 @@ impl RetainArgs {
         })
     }
 
-    /// Returns the policy to set; none if the command only prints it.
+    /// Returns the changes of the policy; none if the command only prints it.
     fn policy(&self) -> Result<Option<Retention>, CommandError> {
         let has_limit = self.age.is_some() || self.bytes.is_some();
-        if self.ignore_cursors && !has_limit {
+        let changes_cursors = self.ignore_cursors || self.no_ignore_cursors;
+        if changes_cursors && !has_limit {
             return Err(CommandError::Usage(
-                "--ignore-cursors requires --age or --bytes".to_owned(),
+                "--ignore-cursors and --no-ignore-cursors require --age or --bytes".to_owned(),
             ));
         }
-        if !self.forever && !has_limit && self.archived_by.is_none() {
+        let removes_something = self.forever || self.no_age || self.no_bytes || self.no_archiver;
+        if !removes_something && !has_limit && self.archived_by.is_none() {
             return Ok(None);
         }
 
         // `--forever` excludes the other options, and so gives the default policy, which keeps all records.
-        let mut retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
+        let mut retention = Retention::default();
+        retention.age = self.age;
+        retention.bytes = self.bytes;
         retention.archived_by = self.archived_by;
-        retention.age = self.age.map(|age| age.value);
-        retention.bytes = self.bytes.map(|bytes| bytes.value);
+        if changes_cursors {
+            retention = retention.with_ignored_cursors(self.ignore_cursors);
+        }
+        if self.no_age {
+            retention = retention.without_age();
+        }
+        if self.no_bytes {
+            retention = retention.without_bytes();
+        }
+        if self.no_archiver {
+            retention = retention.without_archiver();
+        }
         Ok(Some(retention))
-    }
-
-    fn warn_of_missing_units(&self) {
-        if let Some(Limit { value: age, has_unit: false }) = self.age {
-            let age = age.as_secs();
-            note(format_args!("warning: --age {age} has no unit, and means {age} seconds"));
-        }
-        if let Some(Limit { value: bytes, has_unit: false }) = self.bytes {
-            note(format_args!("warning: --bytes {bytes} has no unit, and means {bytes} bytes"));
-        }
     }
 }
 
-/// Returns a warning for each part of a policy that the new one lacks.
-fn removal_warnings(old: Retention, new: Retention) -> Vec<String> {
-    let limit_warning = |option: &str, limit: String| {
-        format!("the limit of {limit} is removed; to keep it, also pass {option} {limit}")
-    };
+/// Parses an age, and refuses a bare 0, which may be meant as no limit and would delete everything.
+fn parse_age(text: &str) -> Result<Duration, String> {
+    if text == "0" {
+        return Err("write 0s to keep no record, or pass --no-age for no limit".to_owned());
+    }
+    parse_duration(text)
+}
 
-    let mut warnings = Vec::new();
-    if let Some(age) = old.age
-        && new.age.is_none()
-    {
-        warnings.push(limit_warning("--age", duration(age)));
+/// Parses a size, and refuses a bare number: `--bytes 100` may be meant as gigabytes, and would delete nearly everything.
+fn parse_size_with_unit(text: &str) -> Result<u64, String> {
+    if text.trim().parse::<u64>().is_ok() {
+        return Err(format!("`{text}` has no unit: write one, as in {text}GiB or {text}B"));
     }
-    if let Some(bytes) = old.bytes
-        && new.bytes.is_none()
-    {
-        warnings.push(limit_warning("--bytes", size(bytes)));
-    }
-    if let Some(archiver) = old.archived_by
-        && new.archived_by != old.archived_by
-    {
-        warnings.push(format!(
-            "the policy no longer waits for the archiver {archiver}; to keep that, also pass --archived-by {archiver}"
-        ));
-    }
-    warnings
+    parse_bytes(text)
 }
 
 /// Warns if segments from before the policy keep a log far above its size limit.
@@ -271,7 +262,7 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
     if kept / 2 > limit.max(1 << 20) {
         note(format_args!(
             "warning: log {}: {kept} bytes remain for now, because segments are not split; to free them sooner, run \
-             `inkfast log roll` and `inkfast log trim --consumed`",
+             `inkfast log roll` and `inkfast log trim`",
             log.name()
         ));
     }
@@ -290,7 +281,7 @@ async fn note_archive_cursors(log: &Log) {
 }
 
 /// Warns of what keeps a policy that waits for an archiver from deleting anything.
-/// Either the archiver has no cursor on the log yet, or a bookie is too old to know such policies.
+/// That is the case while the archiver has no cursor on the log.
 async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> Result<(), Error> {
     let catalog = client.catalog();
     let Some(metadata) = catalog.log(log).await? else { return Ok(()) };
@@ -313,13 +304,6 @@ async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> R
         ));
     }
     Ok(())
-}
-
-impl<T> Limit<T> {
-    fn parse(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<Self, String> {
-        let has_unit = !text.trim().ends_with(|c: char| c.is_ascii_digit());
-        Ok(Self { value: parse(text)?, has_unit })
-    }
 }
 
 impl fmt::Display for RetainView {

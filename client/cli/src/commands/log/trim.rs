@@ -1,6 +1,6 @@
 //! `inkfast log trim`.
 //!
-//! The *holder* is the cursor or archiver that keeps `--consumed` from deleting more.
+//! The *holder* is the cursor or archiver that keeps a trim from deleting more.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -24,8 +24,11 @@ pub(crate) struct TrimArgs {
     /// such as '2026-12-30 21:55', in UTC unless an offset follows
     #[arg(long, value_name = "POSITION|TIME", value_parser = parse_before)]
     before: Before,
-    /// Deletes only what all cursors have passed, and what the archiver of `log retain --archived-by` has copied
+    /// Also deletes records that a cursor has not passed, or that the archiver has not copied
     #[arg(long)]
+    force: bool,
+    /// The opposite of --force, which is the default
+    #[arg(long, conflicts_with = "force", hide_short_help = true)]
     consumed: bool,
     /// Prints what the trim would do, and deletes nothing
     #[arg(long)]
@@ -44,7 +47,7 @@ enum Before {
 /// What a trim leaves of a log.
 struct Remainder {
     first: u64,
-    /// Who has kept `--consumed` from deleting more. It completes the sentence "the records are kept for".
+    /// Who has kept the trim from deleting more. It completes the sentence "the records are kept for".
     holder: Option<String>,
 }
 
@@ -98,30 +101,19 @@ impl TrimArgs {
             }
             None => None,
         };
-        if !self.consumed {
-            // The warning needs the bookies and the permission to read. The trim needs neither, so a failure is
-            // ignored.
-            for_advice(self.before.warn_if_all_records(&log, &metadata)).await;
-        }
+        // The warning needs the bookies and the permission to read. The trim needs neither, so a failure is ignored.
+        for_advice(self.before.warn_if_all_records(&log, &metadata)).await;
 
-        // `first` is the first position that remains. `holder` says who has kept `--consumed` from deleting more.
-        let Remainder { first, holder } = if self.consumed || self.dry_run {
-            self.trim_consumed_or_preview(&log, metadata).await?
-        } else {
-            let first = match self.before {
-                Before::Position(position) => log.trim(position).await?,
-                Before::Time(time) => log.trim_older(time).await?,
-            };
-            Remainder { first, holder: None }
-        };
-
+        let Remainder { first, holder } = self.trim_or_preview(&log, metadata).await?;
         if self.dry_run {
             print_line(format_args!("log {name} would begin at position {first}"))?;
         } else {
             print_line(format_args!("log {name} begins at position {first}"))?;
         }
         if let Some(holder) = holder {
-            note(format_args!("the records from position {first} are kept for {holder}"));
+            note(format_args!(
+                "the records from position {first} are kept for {holder}; --force deletes them"
+            ));
         } else if let Before::Position(before) = self.before
             && first < before
         {
@@ -130,19 +122,14 @@ impl TrimArgs {
                  {before}, or theirs is the last one, which `inkfast log roll` ends"
             ));
         }
-        if !self.consumed {
+        if self.force {
             self.warn_of_losses(first, archived, cursors);
         }
         Ok(())
     }
 
-    /// Returns what is left of the log after a trim with `--consumed`, or would be left in a dry run. Only the former
-    /// deletes records.
-    async fn trim_consumed_or_preview(
-        &self,
-        log: &Log,
-        metadata: LogMetadata,
-    ) -> Result<Remainder, Error> {
+    /// Trims the log, unless this is a dry run, and returns what is left of it.
+    async fn trim_or_preview(&self, log: &Log, metadata: LogMetadata) -> Result<Remainder, Error> {
         let (metadata, before) = match self.before {
             Before::Position(position) => (metadata, position),
             Before::Time(time) => {
@@ -158,9 +145,13 @@ impl TrimArgs {
             metadata.segments[index].first
         };
         let requested_first = segment_start(before);
-        if !self.consumed {
-            // Without `--consumed`, this is a dry run.
-            return Ok(Remainder { first: requested_first, holder: None });
+        if self.force {
+            let first = if self.dry_run {
+                requested_first
+            } else {
+                log.trim_forced_of(metadata.id, before).await?
+            };
+            return Ok(Remainder { first, holder: None });
         }
 
         // The slowest cursor, or a pause of retention after a restore, can make the trim stop earlier.
@@ -168,7 +159,7 @@ impl TrimArgs {
         let first = if self.dry_run {
             segment_start(holders.limit(before))
         } else {
-            log.trim_consumed_of(metadata.id, before).await?
+            log.with_permission_hint(&[Right::Delete], log.trim_of(metadata.id, before)).await?
         };
 
         // The text completes the sentence "the records are kept for".
@@ -194,9 +185,7 @@ impl TrimArgs {
             let trimmed = Positions { end: first, ..archived.positions };
             let unarchived = trimmed.records_from(archived.before);
             if unarchived > 0 && self.dry_run {
-                note(format_args!(
-                    "warning: {unarchived} of these records are not archived; --consumed keeps them"
-                ));
+                note(format_args!("warning: {unarchived} of these records are not archived"));
             } else if unarchived > 0 {
                 note(format_args!("warning: {unarchived} trimmed records were not archived"));
             }
@@ -234,7 +223,7 @@ async fn refuse_time_in_digits(
     } else {
         // A trim needs neither the bookies nor the permission to read. Without them, only a position close to the last
         // segment counts as one of the log's.
-        let end = log.end().await.unwrap_or(last_segment_start + last_segment_start / 100);
+        let end = log.known_end().await.unwrap_or(last_segment_start + last_segment_start / 100);
         if position <= end {
             return Ok(());
         }
@@ -295,12 +284,12 @@ impl Before {
             return Ok(());
         }
 
-        let end = log.end().await?;
+        let end = log.known_end().await?;
         if before >= end {
             let except =
                 if last_segment_start < end { " except those of its last segment" } else { "" };
             note(format_args!(
-                "warning: log {} ends before position {end}, so this deletes all its records{except}",
+                "warning: log {} ends before position {end}, so --before covers all its records{except}",
                 log.name()
             ));
         }

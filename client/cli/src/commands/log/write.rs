@@ -4,8 +4,7 @@ use std::fmt;
 use std::io::{IsTerminal, stderr};
 
 use futures::future::try_join;
-use inkfast::{Append, Bytes, Client, Error, LogOptions, LogWriter};
-use inkfast_catalog::access::Right;
+use inkfast::{Append, Bytes, Client, Error, LogWriter};
 use tokio::sync::mpsc;
 
 use super::options::OptionChanges;
@@ -33,22 +32,13 @@ pub(crate) struct WriteArgs {
 
 impl WriteArgs {
     pub(super) fn check(&self) -> Result<(), CommandError> {
-        self.options.apply(&self.name, LogOptions::default())?;
+        self.options.options()?;
         check_chunk_bytes(self.chunk_bytes)
     }
 
     /// Takes the log over, appends standard input, and closes the writer.
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let mut log = client.log(&self.name);
-        if !self.options.is_empty() {
-            // The flags override the stored options. A missing log has none: the takeover will create it.
-            let stored = match log.with_permission_hint(&[Right::Write], log.options()).await {
-                Err(Error::LogNotFound(_)) => LogOptions::default(),
-                stored => stored?,
-            };
-            log = log.with_options(self.options.apply(&self.name, stored)?);
-        }
-
+        let log = client.log(&self.name).with_options(self.options.options()?);
         let waiting_message = format!("waiting to take over log {}", self.name);
         let writer = say_if_long(&waiting_message, log.take_over()).await?;
 

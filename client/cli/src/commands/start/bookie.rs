@@ -22,6 +22,7 @@ use super::{
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
+use crate::http::Exposure;
 use crate::monitor::Sampling;
 
 /// A shorter lease would often expire while the bookie is running.
@@ -149,7 +150,10 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "NAME", help_heading = "HTTP")]
     #[serde(deserialize_with = "name_or_names")]
     http_host: Vec<String>,
-    /// Shows records in the console to everyone, regardless of ACLs
+    /// Serves the console and /status beyond loopback too, without authentication
+    #[arg(long, help_heading = "HTTP")]
+    http_console: bool,
+    /// Like --http-console, and shows the contents of records, regardless of ACLs
     #[arg(long, help_heading = "HTTP")]
     http_records: bool,
     /// The number of threads that serve requests. Disk I/O has further ones [default: half of the cores, up to 16]
@@ -187,6 +191,7 @@ impl BookieSettings {
             loss_limit: self.loss_limit.or(file.loss_limit),
             http: self.http.or(file.http),
             http_host: or_list(self.http_host, file.http_host),
+            http_console: self.http_console || file.http_console,
             http_records: self.http_records || file.http_records,
             worker_threads: self.worker_threads.or(file.worker_threads),
             _guard_scripts: false,
@@ -217,7 +222,8 @@ impl BookieSettings {
             loss_limit: self.loss_limit.unwrap_or_default(),
             ..default
         };
-        let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
+        let exposure = Exposure::of_options(self.http_console, self.http_records);
+        let http = http_config(self.http.as_ref(), &self.http_host, exposure)?;
         // The outer option is the flag, and the inner one is its optional value.
         let rejoin_empty = match (&self.rejoin_empty, prepared.lost_bookie.as_deref()) {
             (Some(_), _) | (None, None) => self.rejoin_empty.clone(),
@@ -452,8 +458,8 @@ mod tests {
             BookieSettings::default().or_from_file(Some(&path)).map(|settings| settings.lease)
         };
         assert_eq!(read("'1m'").unwrap(), Some(Duration::from_secs(60)));
-        assert_eq!(read("5").unwrap(), Some(Duration::from_secs(5)));
         for (value, expected) in [
+            ("5", "`lease`: `5` is not a valid duration"),
             ("'soon'", "`lease`: `soon` is not a valid duration"),
             ("'900ms'", "`lease`: 900ms is out of range: use 1s to 1d"),
             ("'25h'", "use 1s to 1d"),

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 
 use super::{StopSignals, print_ready};
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::http::{Exposure, Hosts, HttpConfig, HttpServer};
 use crate::monitor::Sampling;
 use crate::output::print_line;
 
@@ -31,13 +31,18 @@ pub(crate) struct ClusterArgs {
     /// or the current number]
     #[arg(long, value_name = "N")]
     metastores: Option<usize>,
-    /// The HTTP address for metrics, health checks, cluster status and the web console. The console
-    /// shows the contents of records to loopback clients, including any local proxy
+    /// The HTTP address for metrics, health checks, cluster status and the web console
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
     http: String,
     /// A further host name under which the console and /status are served. Repeat it for each name
     #[arg(long, value_name = "NAME")]
     http_host: Vec<String>,
+    /// Serves the console and /status beyond loopback too, without authentication
+    #[arg(long)]
+    http_console: bool,
+    /// Like --http-console, and shows the contents of records
+    #[arg(long)]
+    http_records: bool,
     /// For tests: reads commands from standard input, and stops at its end. `config` prints the path
     /// of client.toml. `stop`, `kill`, `pause`, `resume` and `start` take the index of a bookie, from
     /// 0. `add` starts another bookie, and `index` takes a bookie's id: both print its index. Each response is one line that begins with `ok` or `error`
@@ -48,13 +53,23 @@ pub(crate) struct ClusterArgs {
 impl ClusterArgs {
     /// Runs the cluster until it fails, a signal stops it, or the input of `--controlled` ends.
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let Self { dir, bookies, metastores, http, http_host, controlled } = self;
+        let Self {
+            dir,
+            bookies,
+            metastores,
+            http,
+            http_host,
+            http_console,
+            http_records,
+            controlled,
+        } = self;
         let hosts = Hosts::new(&http_host)?;
         let is_temporary = dir.is_none();
         let mut signals = StopSignals::new()?;
 
         // The HTTP server starts before the cluster, because it installs the metrics recorder.
-        let http = HttpConfig { address: http, hosts, records: RecordAccess::Loopback };
+        let exposure = Exposure::of_options(http_console, http_records);
+        let http = HttpConfig { address: http, hosts, exposure };
         let mut http = HttpServer::start(http).await?;
         let mut cluster = tokio::select! {
             started = Cluster::start_with(Options { dir, bookies, metastores }) => started?,

@@ -26,6 +26,7 @@ use crate::commands::metastore::backup::Readers;
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
+use crate::http::Exposure;
 use crate::monitor::Sampling;
 
 /// The settings of a metastore member: flags, and the keys of its configuration file.
@@ -92,7 +93,10 @@ pub(crate) struct MetastoreSettings {
     #[arg(long, value_name = "NAME", help_heading = "HTTP")]
     #[serde(deserialize_with = "name_or_names")]
     http_host: Vec<String>,
-    /// Shows records in the console to everyone, regardless of ACLs
+    /// Serves the console and /status beyond loopback too, without authentication
+    #[arg(long, help_heading = "HTTP")]
+    http_console: bool,
+    /// Like --http-console, and shows the contents of records, regardless of ACLs
     #[arg(long, help_heading = "HTTP")]
     http_records: bool,
     /// The number of threads that serve requests. Disk I/O has further ones [default: half of the cores, up to 16]
@@ -137,6 +141,7 @@ impl MetastoreSettings {
             max_clients_per_name: self.max_clients_per_name.or(file.max_clients_per_name),
             http: self.http.or(file.http),
             http_host: or_list(self.http_host, file.http_host),
+            http_console: self.http_console || file.http_console,
             http_records: self.http_records || file.http_records,
             worker_threads: self.worker_threads.or(file.worker_threads),
             backup_dir: or_path(self.backup_dir, file.backup_dir, path),
@@ -157,7 +162,8 @@ impl MetastoreSettings {
             // The options need a `&'static str`. The name is leaked only once per process.
             rack: rack(self.rack.as_deref())?.map(|rack| &*rack.leak()),
         };
-        let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
+        let exposure = Exposure::of_options(self.http_console, self.http_records);
+        let http = http_config(self.http.as_ref(), &self.http_host, exposure)?;
         let schedule = self.schedule()?;
         let mut signals = StopSignals::new()?;
         let config = self.config(&mut signals).await?;
@@ -293,8 +299,7 @@ mod tests {
         assert_eq!(read("'200ms'").unwrap(), Some(Duration::from_millis(200)));
         for (value, expected) in [
             ("'soon'", "`round_trip`: `soon` is not a valid duration"),
-            // Without a unit, these are seconds.
-            ("200", "`round_trip`: 200s is out of range: the maximum is 300ms"),
+            ("'200s'", "`round_trip`: 200s is out of range: the maximum is 300ms"),
         ] {
             let error = read(value).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -47,7 +47,7 @@ impl WriterDriver {
             let ledger = self.ledger();
             tracing::warn!(
                 %ledger, entries,
-                "ledger closed without its unconfirmed entries, whose appends fail: use `flush_and_close`"
+                "ledger closed without its unconfirmed entries, whose appends fail: `close` waits for them"
             );
         }
     }

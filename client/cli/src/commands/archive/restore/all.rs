@@ -108,7 +108,8 @@ impl RestoreArgs {
         }
         for (pattern, text) in selection.patterns.iter().zip(&self.names) {
             if !restore_all.outcomes.keys().any(|name| pattern.matches(name)) {
-                note(format_args!("warning: no log matches {text:?}"));
+                let why = format!("no log matches {text:?}, so nothing was restored");
+                return Err(CommandError::Failed(why));
             }
         }
         for (name, outcome) in &restore_all.outcomes {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::pending;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use inkfast::{Client, Error};
@@ -17,8 +18,8 @@ use crate::commands::ReplicationArgs;
 use crate::commands::archive::with_advice;
 use crate::commands::ledger::writer_of;
 use crate::config::{self, User};
+use crate::confirmation::confirm;
 use crate::error::CommandError;
-use crate::guards::Guards;
 use crate::output::{Progress, note, records};
 
 /// The result. The field names are part of the JSON output.
@@ -47,8 +48,7 @@ impl RestoreArgs {
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
         let target = self.target()?;
-        let guards = Guards::load(config)?;
-        if guards != Guards::Terminal && !self.yes && !self.dry_run {
+        if !io::stdin().is_terminal() && !self.yes && !self.dry_run {
             let why = "--replace removes records, and standard input is not a terminal: pass --yes, or --dry-run";
             return Err(CommandError::Failed(why.to_owned()));
         }
@@ -83,8 +83,7 @@ impl RestoreArgs {
             replacement.last_ledger.as_ref().is_none_or(|it| it.entry_count().is_some());
         let may_change = !preview.changes_nothing() || !is_end_known;
         if may_change && !self.dry_run {
-            guards
-                .confirm(format_args!("log {name} will have {}", describe(&preview)), self.yes)?;
+            confirm(format_args!("log {name} will have {}", describe(&preview)), self.yes)?;
             // The prompt may have been open for a long time.
             check_no_writer(&client, name, &replacement).await?;
 

@@ -152,7 +152,7 @@ pub(super) fn print_steps_without_bookies(
          before a log is taken over. That brings back the later changes. Never restore this backup alone a second time \
          after a takeover: both would continue each log at the same position.",
         "Decommission the bookies that are lost. Until each bookie has registered or is decommissioned, no log can be \
-         taken over. \"Disaster recovery\" in the manual says how to give up their entries.",
+         taken over. Until all are decommissioned or the recovery is repeated, none can be created. \"Disaster recovery\" in the manual says how to give up their entries.",
     ];
     print_next_steps(dir, &steps, in_force)
 }

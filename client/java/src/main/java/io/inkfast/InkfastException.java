@@ -55,6 +55,7 @@ public abstract class InkfastException extends RuntimeException implements Clone
         return switch (code) {
             case Native.TIMED_OUT -> new TimedOut(details);
             case Native.BUDGET_FULL -> new BudgetFull(details);
+            case Native.INCOMPLETE -> new Incomplete(details);
             case Native.NOT_CONFIRMED -> new NotConfirmed(details);
             case Native.TRIMMED -> new Trimmed(details, fields);
             case Native.LOST -> new Lost(details, fields);
@@ -148,6 +149,20 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
 
         private BudgetFull(Details details) {
+            super(details);
+        }
+    }
+
+    /** Later records may be confirmed, because the writer has crashed. Take the log over or recover the ledger. */
+    public static final class Incomplete extends Unavailable {
+        private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public Incomplete(String message) {
+            this(new Details(Native.INCOMPLETE, message, true, false));
+        }
+
+        private Incomplete(Details details) {
             super(details);
         }
     }

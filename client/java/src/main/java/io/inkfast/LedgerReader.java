@@ -9,7 +9,7 @@ import java.util.concurrent.CompletableFuture;
  *
  * <p>Until the ledger is closed, it can be read only up to the last add confirmed that the bookies know. If the writer
  * has crashed, later entries may have been confirmed to it. Only {@link Client#recoverLedger} finds them.
- * {@link LogIterator#mayBeIncomplete} tells whether a read may have omitted such entries.
+ * A read that may have omitted such entries ends with {@link InkfastException.Incomplete}.
  */
 public final class LedgerReader implements AutoCloseable {
     private final Handle client;

@@ -55,15 +55,16 @@ public final class Log {
 
     /**
      * Prepares a takeover that first waits until no writer has an announcement, and retries while servers are
-     * unavailable. It cannot have the condition {@link TakeOver#after}.
+     * unavailable. It cannot have the condition {@link TakeOver#after}. Once it has seen the log, it throws
+     * {@link InkfastException.LogDeleted} if that is deleted.
      */
     public TakeOver campaign(byte[] announcement) {
         return new TakeOver(this, true, Options.NONE).announce(announcement);
     }
 
     /**
-     * Reads all confirmed records that have not been trimmed. After a writer's crash, it may omit the last ones until a
-     * takeover: see {@link LogIterator#mayBeIncomplete}.
+     * Reads all confirmed records that have not been trimmed. After a writer's crash, it may end with
+     * {@link InkfastException.Incomplete} until a takeover.
      */
     public LogIterator<LogRecord> read() {
         return records(Options.NONE);
@@ -124,14 +125,14 @@ public final class Log {
         return client.number(id -> Native.inkfast_first(id, log, log.length), "first");
     }
 
-    /** Returns the position of the next record. */
+    /** Returns the position of the next record. Throws {@link InkfastException.Incomplete} like a read. */
     public long end() {
         return client.number(id -> Native.inkfast_end(id, log, log.length), "end");
     }
 
     /**
      * Returns the last record that has not been trimmed, or none if there is no such record. Call it after a takeover.
-     * Before, it may miss the last records of a crashed writer, and then logs a warning.
+     * Before, it throws {@link InkfastException.Incomplete} like a read.
      */
     public Optional<LogRecord> last() {
         return client.call(id -> Native.inkfast_last(id, log, log.length), Results::last);
@@ -161,19 +162,27 @@ public final class Log {
         };
     }
 
-    /** Like {@link #trim}, but keeps what a cursor or the archiver of the log's policy has not passed. */
-    public long trimConsumed(long before) {
-        Arguments.natural(before, "before");
-        return client.number(id -> Native.inkfast_trim_consumed(id, log, log.length, before), "first");
-    }
-
-    /** Deletes the whole segments before a position. Returns the first remaining position. */
+    /**
+     * Deletes the whole segments before a position, and returns the first remaining position. Keeps what a cursor or
+     * the archiver of the log's policy has not passed.
+     */
     public long trim(long before) {
         Arguments.natural(before, "before");
         return client.number(id -> Native.inkfast_trim(id, log, log.length, before), "first");
     }
 
-    /** Deletes the segments whose records are all older than a time. Returns the first remaining position. */
+    /** The same as {@link #trim}. */
+    public long trimConsumed(long before) {
+        return trim(before);
+    }
+
+    /** Like {@link #trim}, whatever the cursors and the archiver need. */
+    public long trimForced(long before) {
+        Arguments.natural(before, "before");
+        return client.number(id -> Native.inkfast_trim_forced(id, log, log.length, before), "first");
+    }
+
+    /** Like {@link #trim}, for the segments whose records are all older than a time. */
     public long trimOlder(Instant time) {
         long micros = Arguments.unixMicros(time);
         return client.number(id -> Native.inkfast_trim_older_us(id, log, log.length, micros), "first");
@@ -199,7 +208,7 @@ public final class Log {
         return client.call(id -> Native.inkfast_get_options(id, log, log.length), LogOptions::of);
     }
 
-    /** Replaces the options for later takeovers. */
+    /** Changes the options for later takeovers. Those that are not set in the argument keep their stored values. */
     public void setOptions(LogOptions options) {
         Options named = options.addTo(Options.NONE);
         client.run(id -> named.pass(it -> Native.inkfast_set_options(id, log, log.length, it)));
@@ -210,7 +219,7 @@ public final class Log {
         return client.call(id -> Native.inkfast_retention(id, log, log.length), Retention::of);
     }
 
-    /** Replaces the retention policy. */
+    /** Changes the settings of the retention policy that are set in the argument. */
     public void setRetention(Retention retention) {
         Options named = retention.toOptions();
         client.run(id -> named.pass(it -> Native.inkfast_set_retention(id, log, log.length, it)));

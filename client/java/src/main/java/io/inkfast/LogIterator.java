@@ -71,8 +71,16 @@ public sealed class LogIterator<T> implements Iterator<T>, Iterable<T>, AutoClos
     }
 
     /**
-     * Returns whether the read may have omitted the last confirmed records, because the writer has crashed or is
-     * frozen. To get all records, call {@link Client#recoverLedger} or {@link Log#takeOver}, and read again.
+     * Lets a read end after the records that are known to be confirmed, where it would otherwise throw
+     * {@link InkfastException.Incomplete}. Returns this iterator.
+     */
+    public final LogIterator<T> allowIncomplete() {
+        prefetch.allowIncomplete();
+        return this;
+    }
+
+    /**
+     * Returns whether a read with {@link #allowIncomplete} may have omitted the last confirmed records.
      *
      * <p>It is false until the iterator {@linkplain #hasEnded has ended}, and keeps its value after {@link #close}.
      * Never blocks.

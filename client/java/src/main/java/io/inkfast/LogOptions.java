@@ -3,9 +3,14 @@ package io.inkfast;
 import java.time.Duration;
 import java.util.Optional;
 
-/** How a log's writers replicate records and when they start a new segment. Immutable. */
+/**
+ * How a log's writers replicate records and when they start a new segment. Immutable.
+ *
+ * <p>A setting that no {@code with} method has set keeps its stored value, so the defaults apply only to a new log.
+ */
 public final class LogOptions {
-    private static final LogOptions DEFAULTS = new LogOptions(3, 3, 2, Placement.NONE, 1 << 30, Duration.ofHours(1));
+    private static final LogOptions DEFAULTS =
+            new LogOptions(3, 3, 2, Placement.NONE, 1 << 30, Duration.ofHours(1), Options.NONE);
 
     private final int ensemble;
     private final int writeQuorum;
@@ -13,9 +18,18 @@ public final class LogOptions {
     private final Placement placement;
     private final long segmentBytes;
     private final Duration segmentAge;
+    /** The settings that were set, as the native functions take them. */
+    private final Options given;
 
     private LogOptions(
-            int ensemble, int writeQuorum, int ackQuorum, Placement placement, long segmentBytes, Duration segmentAge) {
+            int ensemble,
+            int writeQuorum,
+            int ackQuorum,
+            Placement placement,
+            long segmentBytes,
+            Duration segmentAge,
+            Options given) {
+        this.given = given;
         this.ensemble = (int) Arguments.natural(ensemble, "ensemble");
         this.writeQuorum = (int) Arguments.natural(writeQuorum, "writeQuorum");
         this.ackQuorum = (int) Arguments.natural(ackQuorum, "ackQuorum");
@@ -30,14 +44,17 @@ public final class LogOptions {
     }
 
     static LogOptions of(Call result) {
-        return new LogOptions(
-                (int) result.number("ensemble"),
-                (int) result.number("write_quorum"),
-                (int) result.number("ack_quorum"),
-                Placement.of(result),
+        Placement placement = Placement.of(result);
+        return placement.group().map(DEFAULTS::withGroup).orElseGet(DEFAULTS::withoutGroup)
+                .withReplication(
+                        (int) result.number("ensemble"),
+                        (int) result.number("write_quorum"),
+                        (int) result.number("ack_quorum"))
+                .withStrictRacks(placement.strictRacks())
+                .withSurviveRackLoss(placement.surviveRackLoss())
                 // Rust programs can store any unsigned number.
-                saturate(result.number("segment_bytes")),
-                Duration.ofMillis(saturate(result.number("segment_age"))));
+                .withSegmentBytes(saturate(result.number("segment_bytes")))
+                .withSegmentAge(Duration.ofMillis(saturate(result.number("segment_age"))));
     }
 
     private static long saturate(long unsigned) {
@@ -45,12 +62,7 @@ public final class LogOptions {
     }
 
     Options addTo(Options options) {
-        return placement.addTo(options)
-                .with("ensemble", ensemble)
-                .with("write_quorum", writeQuorum)
-                .with("ack_quorum", ackQuorum)
-                .with("segment_bytes", segmentBytes)
-                .with("segment_age", segmentAge);
+        return options.withAll(given);
     }
 
     /** Returns the number of bookies that store a segment. */
@@ -95,41 +107,44 @@ public final class LogOptions {
 
     /** Sets {@link #ensemble}, {@link #writeQuorum} and {@link #ackQuorum}. */
     public LogOptions withReplication(int ensemble, int writeQuorum, int ackQuorum) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
+        Options set = given.with("ensemble", ensemble).with("write_quorum", writeQuorum).with("ack_quorum", ackQuorum);
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge, set);
     }
 
     /** Sets {@link #strictRacks}. */
     public LogOptions withStrictRacks(boolean strictRacks) {
-        return with(placement.withStrictRacks(strictRacks));
+        return with(placement.withStrictRacks(strictRacks), given.with("strict_racks", strictRacks));
     }
 
     /** Sets {@link #surviveRackLoss}. */
     public LogOptions withSurviveRackLoss(boolean surviveRackLoss) {
-        return with(placement.withSurviveRackLoss(surviveRackLoss));
+        return with(placement.withSurviveRackLoss(surviveRackLoss), given.with("survive_rack_loss", surviveRackLoss));
     }
 
     /** Sets {@link #group}. */
     public LogOptions withGroup(String group) {
-        return with(placement.withGroup(group));
+        return with(placement.withGroup(group), given.with("group", group));
     }
 
     /** Removes the {@link #group}. */
     public LogOptions withoutGroup() {
-        return with(placement.withoutGroup());
+        return with(placement.withoutGroup(), given.without("group").with("no_group", true));
     }
 
-    private LogOptions with(Placement placement) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
+    private LogOptions with(Placement placement, Options set) {
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge, set);
     }
 
     /** Sets {@link #segmentBytes}. */
     public LogOptions withSegmentBytes(long segmentBytes) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
+        Options set = given.with("segment_bytes", segmentBytes);
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge, set);
     }
 
     /** Sets {@link #segmentAge}. */
     public LogOptions withSegmentAge(Duration segmentAge) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
+        Options set = given.with("segment_age", segmentAge);
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge, set);
     }
 
     @Override

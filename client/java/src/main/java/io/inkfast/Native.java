@@ -27,6 +27,7 @@ final class Native {
     static final int PROPERTIES_CHANGED = 29;
     static final int ENTRIES_LOST = 30;
     static final int DIVERGED = 32;
+    static final int INCOMPLETE = 34;
     static final int PENDING = 100;
     static final int BAD_HANDLE = 101;
     static final int INTERNAL = 103;
@@ -114,7 +115,7 @@ final class Native {
     static native long inkfast_created(long client, byte[] log, long logLength);
     static native long inkfast_position_at_us(long client, byte[] log, long logLength, long time);
     static native long inkfast_outcome(long client, byte[] log, long logLength, long epoch, long position);
-    static native long inkfast_trim_consumed(long client, byte[] log, long logLength, long before);
+    static native long inkfast_trim_forced(long client, byte[] log, long logLength, long before);
     static native long inkfast_trim(long client, byte[] log, long logLength, long before);
     static native long inkfast_trim_older_us(long client, byte[] log, long logLength, long time);
     static native long inkfast_roll(long client, byte[] log, long logLength);

@@ -43,6 +43,12 @@ final class Options {
         return put(name, Objects.requireNonNull(text, name).getBytes(UTF_8));
     }
 
+    Options withAll(Options others) {
+        var all = new HashMap<>(values);
+        all.putAll(others.values);
+        return new Options(all);
+    }
+
     Options without(String name) {
         var rest = new HashMap<>(values);
         rest.remove(name);

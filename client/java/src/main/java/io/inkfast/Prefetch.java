@@ -15,11 +15,9 @@ import java.util.function.Function;
  */
 final class Prefetch {
     /** The result of a native call: an error, or else the size of the items that are ready. */
-    private record Step(InkfastException error, long size, boolean mayBeIncomplete) {
+    private record Step(InkfastException error, long size) {
         static Step of(Call call) {
-            long size = call.number("size");
-            // Only the result at the end has the flag.
-            return new Step(call.error(), size, size == 0 && call.flag("may_be_incomplete"));
+            return new Step(call.error(), call.number("size"));
         }
     }
 
@@ -36,6 +34,7 @@ final class Prefetch {
     /** The position of a seek that the native reader has not been told yet. */
     private long seekTo = NONE;
     private boolean hasEnded;
+    private boolean allowsIncomplete;
     private boolean mayBeIncomplete;
     private CompletableFuture<?> lastBatch;
     /** A consumer's position after the last item that was handed out. */
@@ -149,6 +148,11 @@ final class Prefetch {
             }
             Step done = step.join();
             step = null;
+            if (allowsIncomplete && done.error() instanceof InkfastException.Incomplete) {
+                hasEnded = true;
+                mayBeIncomplete = true;
+                return null;
+            }
             if (done.error() != null) {
                 if (isStepSeek) {
                     seekTo = position;
@@ -157,7 +161,6 @@ final class Prefetch {
             }
             if (!isStepSeek) {
                 hasEnded = done.size() == 0;
-                mayBeIncomplete = done.mayBeIncomplete();
                 items = hasEnded ? EMPTY : Item.take(reader.id, done.size());
             }
         }
@@ -198,6 +201,10 @@ final class Prefetch {
 
     synchronized boolean hasEnded() {
         return hasEnded;
+    }
+
+    synchronized void allowIncomplete() {
+        allowsIncomplete = true;
     }
 
     synchronized boolean mayBeIncomplete() {

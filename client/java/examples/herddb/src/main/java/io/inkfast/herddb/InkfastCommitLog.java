@@ -65,7 +65,8 @@ final class InkfastCommitLog extends CommitLog {
     private void replay(long from, BiConsumer<LogSequenceNumber, LogEntry> apply) throws EOFException {
         long position = from;
         while (true) {
-            try (LogIterator<LogRecord> records = log.read(position)) {
+            // A leader has fenced its predecessor, so its read is complete. A follower gets the rest from its tail.
+            try (LogIterator<LogRecord> records = log.read(position).allowIncomplete()) {
                 for (LogRecord record : records) {
                     LogSequenceNumber number = numberOf(record.position());
                     apply.accept(number, LogEntry.deserialize(record.bytes()));
@@ -143,7 +144,7 @@ final class InkfastCommitLog extends CommitLog {
         try {
             // A fenced process must not trim what its successor's checkpoint may still need.
             writer.ensureLinearizable();
-            log.trimConsumed(checkpoint.offset + 1);
+            log.trim(checkpoint.offset + 1);
         } catch (InkfastException error) {
             throw new LogNotAvailableException(error);
         }
