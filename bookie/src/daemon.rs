@@ -150,7 +150,11 @@ impl Bookie {
             metastore: remote,
             bookie: bookie.id,
             addresses: advertised(config.advertise, endpoint.local_addr()),
-            site: Site { rack: config.rack, group: options.group.map(|group| group.to_string()) },
+            site: Site {
+                rack: config.rack,
+                group: options.group.map(|group| group.to_string()),
+                host: None,
+            },
             certificate: Some(config.identity),
             space: directories.space(),
             read_only: directories.read_only(),

@@ -7,7 +7,7 @@
 //! corrupt. A directory that was replaced or rolled back is in *limbo* until it is refilled: it may have lost records,
 //! so it reports no entry of an earlier ledger as absent. A *refusal* is the error of any request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::mem;
@@ -421,6 +421,18 @@ impl LedgerDirectories {
     /// Sets the revision of the mirror, and returns the one before.
     pub(crate) fn set_mirrored(&self, revision: Option<u64>) -> Option<u64> {
         self.0.mirrored.send_replace(revision)
+    }
+
+    /// Returns the bounds of the corruptions whose ledgers are not verified yet. Each is an id of its own.
+    pub(crate) fn unverified_corruptions(&self) -> BTreeSet<LedgerId> {
+        self.0.open.iter().filter_map(OpenDirectory::unverified_corruption).collect()
+    }
+
+    /// Ends the fault of the corruption with this bound, because all replicas below it are complete and final.
+    pub(crate) fn note_verified(&self, bound: LedgerId) {
+        for directory in self.0.open.iter().filter(|it| it.unverified_corruption() == Some(bound)) {
+            directory.note_verified(bound);
+        }
     }
 
     /// Records the fault of corrupt entries that could not be repaired from other replicas.

@@ -35,6 +35,7 @@ pub use lists::BookieInfo;
 
 mod ensembles;
 mod lists;
+pub(crate) mod permissions;
 mod revocation;
 
 /// The maximum number of remembered request ids that have not returned a writer yet.

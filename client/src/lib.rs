@@ -223,6 +223,7 @@ pub mod internal {
         AddEvent, Bookies, Connections, Registry, SendQueue, refusal, silent, unreachable,
         warn_of_future_time,
     };
+    pub use crate::client::permissions::Permissions;
     pub use crate::clock::unix_time_ms;
     pub use crate::error::UNKNOWN_END;
     pub use crate::ledger::read::ReadEnd;

@@ -21,13 +21,15 @@ mod degraded;
 #[cfg(test)]
 mod tests;
 
-/// The labels of a bookie.
+/// Where a bookie is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Site {
     /// The rack. All bookies without one count as one rack.
     pub rack: Option<String>,
     /// The group.
     pub group: Option<String>,
+    /// The machine, as the bookie's first address names it. Bookies without one count as separate machines.
+    pub host: Option<String>,
 }
 
 /// What the ensembles of a ledger must satisfy.
@@ -48,6 +50,8 @@ pub struct Cost {
     in_quorums: usize,
     /// The pairs of replicas that share a rack.
     pairs: usize,
+    /// The pairs of replicas that share a host.
+    host_pairs: usize,
 }
 
 /// Returns the minimum number of writable bookies with which a ledger can start.
@@ -67,9 +71,20 @@ fn places_of_missing(size: usize, missing: usize, first: usize) -> Vec<usize> {
 }
 
 impl Site {
-    /// Returns the labels in a registration.
+    /// Returns the site in a registration.
     pub fn of(registration: &Registration) -> Self {
-        Self { rack: registration.rack.clone(), group: registration.group.clone() }
+        let address = registration.addresses.first();
+        let host = address.and_then(|address| address.rsplit_once(':'));
+        Self {
+            rack: registration.rack.clone(),
+            group: registration.group.clone(),
+            host: host.map(|(host, _)| host.to_ascii_lowercase()),
+        }
+    }
+
+    /// Returns the labels that an operator has given.
+    pub fn labels(&self) -> (Option<&str>, Option<&str>) {
+        (self.rack.as_deref(), self.group.as_deref())
     }
 }
 
@@ -135,7 +150,7 @@ impl Rule {
         // A rack should have fewer replicas than an ack quorum, but may always have one.
         let replicas_per_rack_max = replication.ack_quorum().max(2) - 1;
         let mut cost = Cost::default();
-        let mut racks = Vec::new();
+        let mut members: Vec<&Site> = Vec::new();
         for first_place in first_places {
             if let Some(site) = sites[first_place] {
                 let lacks_rack = placement.survive_rack_loss && site.rack.is_none();
@@ -144,14 +159,16 @@ impl Rule {
                 }
             }
 
-            racks.clear();
-            for place in replication.write_set(first_place as u64) {
-                if let Some(site) = sites[place] {
-                    racks.push(&site.rack);
-                }
+            members.clear();
+            let write_set = replication.write_set(first_place as u64);
+            members.extend(write_set.filter_map(|place| sites[place]));
+            for (index, member) in members.iter().enumerate().filter(|(_, it)| it.host.is_some()) {
+                cost.host_pairs +=
+                    members[..index].iter().filter(|it| it.host == member.host).count();
             }
-            racks.sort_unstable();
-            for same_rack in racks.chunk_by(PartialEq::eq) {
+
+            members.sort_unstable_by_key(|member| &member.rack);
+            for same_rack in members.chunk_by(|one, other| one.rack == other.rack) {
                 let replicas = same_rack.len();
                 // A write set of one bookie cannot span racks, so it does not count.
                 if replicas > 1 && replicas == replication.write_quorum() {

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use inkfast::{Client, LogOptions, Replication, Retention};
+use inkfast::{Client, Error, LogOptions, Replication, Retention};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Archiver, Copied, folder_id};
+use inkfast_archive::internal::{Archiver, Copied, Lineage, Restore, RestorePlan, folder_id};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -125,6 +125,66 @@ async fn a_trim_is_noted_once_and_only_with_the_end_of_all_stored_records() {
     let writer = log.take_over().await.unwrap();
     append(&writer, 1).await;
     assert_eq!(notes_after_pass().await, [note(0, 0), note(3, 5)].into());
+}
+
+/// Writes the log `orders`, and copies it to a new archive in a directory.
+async fn archive_orders(client: &Client, home: &TempDir) -> Archive {
+    let writer = client.log("orders").take_over().await.unwrap();
+    append(&writer, 3).await;
+    writer.close().await.unwrap();
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let archiver = Archiver::new(client.clone(), archive.clone(), vec!["*".parse().unwrap()], 0);
+    assert!(archiver.unwrap().pass(None, &|_| {}).await.unwrap().failed.is_empty());
+    archive
+}
+
+async fn restore_orders(admin: &Client, archive: &Archive, name: &str) -> Result<(), Error> {
+    let archived = archive.logs("orders").await?;
+    let lineage = Lineage::read(archive, &archived).await?;
+    let mut plan = RestorePlan::new(&lineage, &archived[0], None, (None, None))?;
+    plan.avoid(archive.noted_position(name).await?);
+    let mut restore = Restore::begin(admin, archive, admin.log(name), plan, None).await?.unwrap();
+    restore.run(archive, drop, std::future::pending::<()>()).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restores_confirm_no_position_twice_although_no_archiver_runs() {
+    let ((cluster, client), home) = (start(3).await, TempDir::new().unwrap());
+    let admin = Client::connect(cluster.admin_config()).await.unwrap();
+    let archive = archive_orders(&client, &home).await;
+    let log = client.log("orders");
+    let mut confirmed = 2;
+    for _ in 0..3 {
+        log.delete().await.unwrap();
+        restore_orders(&admin, &archive, "orders").await.unwrap();
+        let writer = log.take_over().await.unwrap();
+        let position = writer.append("new").await.unwrap().await.unwrap();
+        assert!(position > confirmed, "{position} follows {confirmed}");
+        confirmed = position;
+    }
+
+    // Without its note, a restore creates nothing.
+    fs::write(home.path().join("trims/copy"), "").unwrap();
+    restore_orders(&admin, &archive, "copy").await.unwrap_err();
+    assert_eq!(client.list_logs().await.unwrap(), ["orders"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_successor_continues_the_archive_of_another_cluster() {
+    let ((_lost, client), home) = (start(3).await, TempDir::new().unwrap());
+    let archive = archive_orders(&client, &home).await;
+    let (cluster, client) = start(3).await;
+    let admin = Client::connect(cluster.admin_config()).await.unwrap();
+    let archiver = Archiver::new(client, archive.clone(), vec!["*".parse().unwrap()], 0).unwrap();
+
+    restore_orders(&admin, &archive, "drill").await.unwrap();
+    let refusal = archiver.pass(None, &|_| {}).await.unwrap_err();
+    assert!(refusal.to_string().contains("belongs to the cluster"), "{refusal}");
+    assert_eq!(archive.logs("drill").await.unwrap(), []);
+
+    restore_orders(&admin, &archive, "orders").await.unwrap();
+    assert!(archiver.pass(None, &|_| {}).await.unwrap().failed.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

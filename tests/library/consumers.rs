@@ -56,7 +56,7 @@ async fn a_tail_that_waits_for_a_restore_gets_only_new_records() {
         if name == "no-gap" {
             plan.leave_no_gap();
         }
-        let restore = Restore::begin(&admin, admin.log(name), plan, None).await.unwrap();
+        let restore = Restore::begin(&admin, &archive, admin.log(name), plan, None).await.unwrap();
         let during_restore = first_new_record(name);
         client.log(name).end().await.unwrap_err();
         restore.unwrap().run(&archive, |_| {}, std::future::pending::<()>()).await.unwrap();

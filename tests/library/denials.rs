@@ -272,6 +272,35 @@ async fn a_denied_read_is_no_evidence_that_an_entry_is_absent() {
 }
 
 #[tokio::test]
+async fn a_list_has_only_what_is_granted_and_fails_without_any_grant() {
+    let fixture = Fixture::start(1).await;
+    let Fixture { client, admin, .. } = &fixture;
+    for name in ["billing", "payroll"] {
+        admin.create_ledger(CreateOptions::default().with_namespace(name)).await.unwrap();
+        admin.log(name).take_over().await.unwrap();
+    }
+    let ledgers = || {
+        let owners =
+            client.list_ledgers(None).map_ok(|ledger| ledger.log.unwrap_or(ledger.namespace));
+        owners.try_collect::<Vec<_>>()
+    };
+    let grant = async |is_namespace| {
+        let grant = Grant { pattern: "bill*".into(), is_namespace, read: true, ..Grant::default() };
+        fixture.acls().change_access("client", |it| it.grants.push(grant.clone())).await.unwrap();
+    };
+
+    fixture.grant(None).await;
+    assert_denied("ledgers", GRANT, ledgers()).await;
+    grant(true).await;
+    assert_eq!(ledgers().await.unwrap(), ["billing"]);
+    assert_denied("logs", GRANT, client.list_logs()).await;
+    grant(false).await;
+    assert_eq!(ledgers().await.unwrap(), ["billing", "billing"]);
+    assert_eq!(client.list_logs().await.unwrap(), ["billing"]);
+    fixture.cluster.stop().await;
+}
+
+#[tokio::test]
 async fn one_ledger_never_fails_a_list() {
     let fixture = Fixture::start(1).await;
     let mut ids = Vec::new();

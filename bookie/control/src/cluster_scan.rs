@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
+use inkfast::internal::Permissions;
 use inkfast::internal::unix_time_ms;
 use inkfast::ledger::LedgerMetadata;
 use inkfast::{Client, Error};
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use crate::ends::OpenLedger;
 use crate::health::Health;
 use crate::logs::Logs;
-use crate::permissions::Permissions;
 
 use rates::Rates;
 

@@ -74,7 +74,6 @@ pub mod logs;
 pub mod metastore_recovery;
 mod open_ledgers;
 pub mod pacer;
-pub mod permissions;
 pub mod placement;
 pub mod planner;
 mod probe;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use futures::future::try_join4;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::internal::LedgerSummary;
+use inkfast::internal::Permissions;
 use inkfast::{Client, Error, LogInfo};
 use inkfast_catalog::access::Subject;
 use inkfast_catalog::{CatalogError, Kind};
@@ -12,7 +13,6 @@ use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{LedgerId, VersionedLedger};
 
 use crate::ends::{EndQuery, OpenLedger};
-use crate::permissions::Permissions;
 
 /// How many pages of ledgers the bookies are asked about at once.
 const PAGES_MAX: usize = 4;

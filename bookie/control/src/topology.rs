@@ -8,7 +8,7 @@ use inkfast::placement::{Candidate, Cost, Rule, Site, ensemble};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{BookieId, Fragment, LedgerMetadata, Placement};
 
-/// The sites of a cluster's bookies.
+/// The sites of a cluster's bookies. It ignores their hosts, which guide each choice of a bookie but cause no move.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
     sites: BTreeMap<BookieId, Site>,
@@ -30,6 +30,7 @@ impl Topology {
     pub(crate) fn new(bookies: impl IntoIterator<Item = (BookieId, Site, bool)>) -> Self {
         let mut topology = Self::default();
         for (bookie, site, is_target) in bookies {
+            let site = Site { host: None, ..site };
             if is_target {
                 topology.targets.entry(site.clone()).or_default().push(bookie);
             }

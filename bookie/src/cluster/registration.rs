@@ -416,7 +416,7 @@ mod tests {
             metastore: Arc::clone(&metastore),
             bookie,
             addresses: vec!["127.0.0.1:1".to_owned()],
-            site: Site { rack: Some("r1".to_owned()), group: None },
+            site: Site { rack: Some("r1".to_owned()), group: None, host: None },
             certificate: None,
             directories: directories().await,
             space: watch::Sender::new(Space::default()).subscribe(),

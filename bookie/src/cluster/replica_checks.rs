@@ -5,6 +5,7 @@
 //!   writer is not connected, the bookie asks the others from time to time how far the ledger has got.
 //! * After a start, a [listing](super::replica_listing) runs beside the checks, and reports the replicas that need one.
 //! * All ledgers are checked slowly after each start and every hour, for entries that a corrupt journal has lost.
+//!   The fault of such a journal ends once this *scan* has found all older replicas final.
 //!
 //! A replica is *final* once it has all entries and gets no more, and *pending* until a check has shown that. A *round*
 //! makes the checks that are due. It looks only at the pending ledgers that are *awake*. The others have a connected
@@ -48,6 +49,8 @@ const LEDGERS_IN_FLIGHT: usize = 64;
 /// The time between two scans of all ledgers, and how many ledgers a scan adds to each round.
 const SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 const SCAN_LEDGERS: usize = 16;
+/// How often the pause between two scans looks for a new corruption, which ends it.
+const CORRUPTION_INTERVAL: Duration = Duration::from_secs(10);
 /// How many results of a listing may wait for the end of a round.
 const LISTED_MAX: usize = 1024;
 /// The shortest time between two warnings about failed checks.
@@ -66,10 +69,18 @@ struct Checks {
     listed_at: Option<HistoryPoint>,
     listing_requests: Arc<Notify>,
     listed: mpsc::Receiver<Listed>,
-    /// The ledgers that the slow scan has reached.
-    scanned: mpsc::Receiver<LedgerId>,
+    scanned: mpsc::Receiver<Scanned>,
+    /// The bounds of the corruptions that a whole scan has followed. Their unverified replicas are all pending.
+    scanned_corruptions: BTreeSet<LedgerId>,
     awaiting_end: watch::Sender<BTreeSet<LedgerId>>,
     failures: Failures,
+}
+
+/// The progress of the slow scan.
+enum Scanned {
+    Ledger(LedgerId),
+    /// The scan has ended. It began after the corruptions with these bounds.
+    End(BTreeSet<LedgerId>),
 }
 
 /// Limits the warnings about failed checks. One cause, such as a slow metastore, fails thousands of them.
@@ -110,6 +121,7 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
         listing_requests: Arc::clone(&listing_requests),
         listed,
         scanned,
+        scanned_corruptions: BTreeSet::new(),
         awaiting_end,
         failures: Failures::default(),
     };
@@ -226,9 +238,14 @@ impl Checks {
                 }
             }
         } else {
-            while let Ok(ledger) = self.scanned.try_recv() {
-                self.pending.entry(ledger).or_insert_with(Pending::new);
-                self.awake.insert(ledger);
+            while let Ok(scanned) = self.scanned.try_recv() {
+                match scanned {
+                    Scanned::Ledger(ledger) => {
+                        self.pending.entry(ledger).or_insert_with(Pending::new);
+                        self.awake.insert(ledger);
+                    }
+                    Scanned::End(corruptions) => self.scanned_corruptions = corruptions,
+                }
             }
         }
 
@@ -257,6 +274,11 @@ impl Checks {
             if batch.iter().all(|ledger| self.is_retry(*ledger)) {
                 break;
             }
+        }
+
+        let is_verified = |bound: &LedgerId| self.pending.range(..bound).next().is_none();
+        for bound in self.scanned_corruptions.extract_if(.., is_verified) {
+            self.replicas.directories.note_verified(bound);
         }
 
         self.to_refill.retain(|ledger| self.pending.contains_key(ledger));
@@ -432,22 +454,31 @@ async fn check(
 /// Sends the ids of all ledgers of the bookie, again and again.
 ///
 /// The channel is bounded, so the rounds of checks set the pace.
-async fn scan(replicas: &OwnReplicas, to_check: mpsc::Sender<LedgerId>) {
-    let mut after = None;
+async fn scan(replicas: &OwnReplicas, to_check: mpsc::Sender<Scanned>) {
+    let OwnReplicas { client, bookie, directories, .. } = replicas;
     let mut backoff = Backoff::from_millis(1000, 2000);
     loop {
-        let Ok(page) = replicas.client.catalog().ledgers_of(replicas.bookie, after).await else {
-            backoff.wait().await;
-            continue;
-        };
-        // An empty page ends the scan, and resets `after` to `None`, so that the next scan starts from the beginning.
-        after = page.last().copied();
-        if page.is_empty() {
-            sleep(SCAN_INTERVAL).await;
+        let corruptions = directories.unverified_corruptions();
+        let mut after = None;
+        loop {
+            let Ok(page) = client.catalog().ledgers_of(*bookie, after).await else {
+                backoff.wait().await;
+                continue;
+            };
+            let Some(&last) = page.last() else { break };
+            after = Some(last);
+            for ledger in page {
+                // The receiver lives as long as this task.
+                let _ = to_check.send(Scanned::Ledger(ledger)).await;
+            }
         }
-        for ledger in page {
-            // The receiver lives as long as this task.
-            let _ = to_check.send(ledger).await;
+        let _ = to_check.send(Scanned::End(corruptions.clone())).await;
+
+        let next_at = Instant::now() + SCAN_INTERVAL;
+        while Instant::now() < next_at
+            && directories.unverified_corruptions().is_subset(&corruptions)
+        {
+            sleep(CORRUPTION_INTERVAL).await;
         }
     }
 }

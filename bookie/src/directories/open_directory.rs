@@ -21,6 +21,7 @@ use super::numbers::{GENERATION, LIMBO_END};
 use super::ownership::Directory;
 use super::{RESPONSE_TIMEOUT, incarnation};
 use crate::Error;
+use crate::index::IndexOmission;
 use crate::journal::ReplayReport;
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::{DirectoryMetrics, DirectoryState};
@@ -36,6 +37,8 @@ pub(crate) struct OpenDirectory {
     probe: DiskProbe,
     /// A ledger whose lookup failed or timed out.
     outstanding: Mutex<Option<LedgerId>>,
+    /// The bound of the last corruption whose ledgers this process has verified.
+    verified_corruption: Mutex<Option<LedgerId>>,
     /// How many new ledgers this process has assigned to the directory.
     new_ledgers: AtomicU64,
     metrics: DirectoryMetrics,
@@ -74,6 +77,7 @@ impl OpenDirectory {
             executor,
             probe,
             outstanding: Mutex::default(),
+            verified_corruption: Mutex::default(),
             metrics,
             new_ledgers: AtomicU64::new(0),
         };
@@ -234,14 +238,30 @@ impl OpenDirectory {
                 }
             };
             Some(format!("the data directory {dir} is not writable: {advice}"))
-        } else if omission.is_some_and(|omission| omission.corrupt) {
+        } else if omission.is_some_and(|it| it.corrupt && !self.is_verified(it)) {
             Some(format!(
-                "the journal in {dir} is corrupt: replace the disk as if it were lost, and run \
-                 `inkfast bookie prepare --empty`"
+                "the journal in {dir} is corrupt, and the bookie is verifying its older ledgers: close those that are \
+                 open; if this persists, see \"Corrupt entries\" in the manual"
             ))
         } else {
             None
         }
+    }
+
+    /// Returns the id below which ledgers may have lost records to a corruption, until these ledgers are verified.
+    pub(super) fn unverified_corruption(&self) -> Option<LedgerId> {
+        let omission = *self.store.omission().borrow();
+        omission.filter(|it| it.corrupt && it.is_final() && !self.is_verified(*it))?.complete_from
+    }
+
+    /// Ends the fault of a corruption. The store still refuses the writers of the ledgers below `bound`.
+    pub(super) fn note_verified(&self, bound: LedgerId) {
+        *self.verified_corruption.lock() = Some(bound);
+        tracing::info!(dir = %self.path().display(), "all ledgers of the corrupt journal are verified");
+    }
+
+    fn is_verified(&self, omission: IndexOmission) -> bool {
+        omission.is_final() && omission.complete_from == *self.verified_corruption.lock()
     }
 
     pub(super) fn space_warning(&self) -> Option<String> {

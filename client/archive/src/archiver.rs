@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::Archive;
+use crate::{Archive, ownership};
 
 use copy::{Ending, LogCopy, Start};
 use probes::{Probed, Probes};
@@ -53,6 +53,8 @@ pub struct Archiver {
     noted: Mutex<BTreeMap<String, Noted>>,
     /// The archive and the position of this process's last note of a gap, by the log's name.
     noted_gaps: Mutex<BTreeMap<String, (Uuid, u64)>>,
+    /// The id of the archive that was last found to be this cluster's.
+    owned_archive: Mutex<Option<Uuid>>,
     probes: Probes,
 }
 
@@ -138,6 +140,7 @@ impl Archiver {
             written: Mutex::default(),
             noted: Mutex::default(),
             noted_gaps: Mutex::default(),
+            owned_archive: Mutex::default(),
             probes: Probes::default(),
         }
     }
@@ -149,9 +152,10 @@ impl Archiver {
         name: &str,
         position: u64,
     ) -> Result<(), Error> {
+        let archiver = &Self::of_any_role(client.clone(), archive.clone(), Vec::new(), 0);
         let log_copy = LogCopy {
-            archiver: &Self::of_any_role(client.clone(), archive.clone(), Vec::new(), 0),
-            archive: archive.id().await?,
+            archiver,
+            archive: archiver.archive_id().await?,
             name,
             start: Start::Position(position),
             deadline: None,
@@ -162,6 +166,16 @@ impl Archiver {
         log_copy.run().await.map(drop)
     }
 
+    /// Returns the id of the archive. Fails if that belongs to another cluster.
+    async fn archive_id(&self) -> Result<Uuid, Error> {
+        let id = self.archive.id().await?;
+        if *self.owned_archive.lock() != Some(id) {
+            ownership::check(&self.client, &self.archive, id).await?;
+            *self.owned_archive.lock() = Some(id);
+        }
+        Ok(id)
+    }
+
     /// Copies the confirmed records of all matching logs. After `deadline`, it stores only one more object for each,
     /// so that a large log does not delay the next pass over the others. For the same reason, it then does not wait for
     /// a log whose bookies are slow to respond: that fails until a read in the background has succeeded.
@@ -170,7 +184,7 @@ impl Archiver {
         deadline: Option<Instant>,
         report: &(dyn Fn(Copied<'_>) + Sync),
     ) -> Result<Pass, Error> {
-        let archive_id = self.archive.id().await?;
+        let archive_id = self.archive_id().await?;
         if self.client.catalog().history().await?.is_rolled_back {
             return Err(Error::Invalid(ROLLED_BACK.to_owned()));
         }

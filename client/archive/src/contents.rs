@@ -3,10 +3,13 @@
 //! A log's folder is `logs/<name>/<id>`. The name is *escaped*, and a long one is also *cut*: truncated, with a hash as
 //! its suffix. Several logs can have had one name.
 
+use std::collections::BTreeSet;
+
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
+use uuid::Uuid;
 
 use crate::Archive;
 use crate::bucket::Entry;
@@ -109,6 +112,27 @@ impl Archive {
         }
         combined.logs.sort();
         Ok(combined)
+    }
+
+    /// Returns the clusters whose logs have folders here. It stops at the first name that has a folder of `sought`.
+    pub(crate) async fn clusters(&self, sought: Option<Uuid>) -> Result<BTreeSet<Uuid>, Error> {
+        let list = |escaped: String| {
+            async move { self.folders(&format!("{LOGS}/{escaped}"), &mut Vec::new()).await }.boxed()
+        };
+        let mut names = self.folders(LOGS, &mut Vec::new()).await?;
+        // Other folders, such as `lost+found`, may be unreadable.
+        names.retain(|escaped| names::unescape(escaped).is_some() || names::is_cut(escaped));
+
+        let mut clusters = BTreeSet::new();
+        let mut listings = stream::iter(names).map(list).buffered(LISTINGS_MAX);
+        while let Some(folder_ids) = listings.next().await {
+            let parsed = folder_ids?.into_iter().filter_map(|id| names::parse_folder_id(&id));
+            clusters.extend(parsed.map(|(cluster, _)| cluster));
+            if sought.is_some_and(|sought| clusters.contains(&sought)) {
+                break;
+            }
+        }
+        Ok(clusters)
     }
 
     /// Lists the logs in the folder `logs/<escaped>`. `name` is their unescaped name, if that is known.

@@ -1,8 +1,8 @@
 //! Notes how far gaps have moved the positions of a log, so that a restore does not use them again.
 //!
 //! Suppose that a log is restored with the records 0..10, and archived. Its next writer begins at `GAP + 10`, but no
-//! object shows that, so the writer after a second restore would begin there too. The archiver therefore notes that
-//! position. The notes belong to the log's name, because a log without records has no folder.
+//! object shows that, so the writer after a second restore would begin there too. A restore therefore notes that
+//! position before it creates the log, and the archiver notes how far the writers have got. The notes belong to the log's name, because a log without records has no folder.
 
 use bytes::Bytes;
 use inkfast::Error;
@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::Archive;
 use crate::listing::{LARGE_PAGE, Pages};
 use crate::names::{ObjectName, gaps_folder};
-use crate::restore::POSITION_MAX;
+use crate::restore::{POSITION_MAX, RestorePlan};
 
 /// A noted position is rounded down to a multiple of this, so that appends rarely need a new note. A restore skips at
 /// least half a gap after it.
@@ -38,6 +38,23 @@ impl Archive {
         }
         let path = format!("{}/{}", gaps_folder(name), ObjectName::prefix(position));
         self.store(id, &path, Bytes::new()).await
+    }
+
+    /// Notes where the next writer of a restored log can begin, if that leaves a gap.
+    pub(crate) async fn note_planned_gap(
+        &self,
+        name: &str,
+        plan: &RestorePlan,
+    ) -> Result<(), Error> {
+        let Some(position) = plan.next_writer_max() else { return Ok(()) };
+        let noted = self.note_gap(self.id().await?, name, position / STEP * STEP).await;
+        noted.map_err(|error| match error {
+            Error::Invalid(why) => Error::Invalid(format!(
+                "cannot note the gap of log {name} in the archive, so a later restore could use its positions again: \
+                 allow writes under trims/ ({why})"
+            )),
+            error => error,
+        })
     }
 
     /// Returns the highest position that is noted for a name, or 0.

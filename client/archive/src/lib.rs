@@ -133,6 +133,7 @@ mod lineage;
 mod listing;
 mod names;
 mod object;
+mod ownership;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;

@@ -118,7 +118,7 @@ impl<'a> Replacement<'a> {
         // After a restore of the metastore, the archive may know positions that the log has forgotten.
         plan.avoid(Lineage::read(archive, &archive.logs(name).await?).await?.used_end());
         plan.avoid(archive.noted_position(name).await?);
-        Restore::begin(client, client.log(name), plan, None).await
+        Restore::begin(client, archive, client.log(name), plan, None).await
     }
 
     /// Reads the log, and changes nothing. `client` must be an admin without an archive.
@@ -203,8 +203,10 @@ impl<'a> Replacement<'a> {
         }
 
         report("replacing the log");
+        // If the archive refuses the note, the old log must still exist.
+        self.archive.note_planned_gap(self.log.name(), &decision.plan).await?;
         let log = self.swap(&decision).await?;
-        let restore = Restore::begin(self.client, log, decision.plan, None).await?;
+        let restore = Restore::begin(self.client, self.archive, log, decision.plan, None).await?;
         // A complete log can only be another process's work.
         Ok((decision.preview, Some(restore.ok_or_else(|| self.changed())?)))
     }

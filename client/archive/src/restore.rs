@@ -3,7 +3,7 @@
 //! The restore is a [state of the log](inkfast_protocol::log::Restoring), and each step is decided from the log as it
 //! is. So the process can be killed at any point, and another one continues:
 //!
-//! 1. One transaction creates the log, with the restore state, the lock and its origin.
+//! 1. The archive gets a [note of the gap](crate::gaps). Then one transaction creates the log, with the restore state, the lock and its origin.
 //! 2. For each range of the [`plan`], an empty segment is put at its start. The restore takes the log over, and appends.
 //! 3. One transaction removes the restore state, fixes the end of the link to the origin, and extends the next writer's gap.
 //!
@@ -61,6 +61,7 @@ impl Restore {
     /// settings from a backup.
     pub async fn begin(
         client: &Client,
+        archive: &Archive,
         log: Log,
         mut plan: RestorePlan,
         saved: Option<&SavedLog>,
@@ -72,6 +73,7 @@ impl Restore {
             // Each change of the log is followed by another read, which shows whether it has succeeded.
             let Some(current) = catalog.log(log.name()).await? else {
                 catalog.check_absence_of_log().await?;
+                archive.note_planned_gap(log.name(), &plan).await?;
                 let origin = plan.origin.to_stored(log.name());
                 has_created_log =
                     log.create_for_restore((first, plan.state()), origin, saved, None).await?;
@@ -92,6 +94,9 @@ impl Restore {
                 let first_ledger = catalog.first_ledger_since_restore().await?;
                 let may_be_rolled_back = first_ledger.is_some_and(|first| current.value.id < first);
                 plan.adopt(planned_end, may_be_rolled_back);
+            }
+            if !has_created_log {
+                archive.note_planned_gap(log.name(), &plan).await?;
             }
             if let Some(saved) = saved {
                 // If this call has created the log, the first settings were stored with it, and are skipped here.

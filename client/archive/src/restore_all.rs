@@ -98,6 +98,8 @@ pub struct Summary {
     pub is_cut_by_hole: bool,
     /// Whether the selected position or time leaves the log without records, although the archive has later ones.
     pub ends_too_early: bool,
+    /// Whether the archive has no record of the log, although the backup shows that it had some, or had a writer.
+    pub is_unarchived: bool,
     /// What the folders of the log's name and of its origins have that could not be used.
     pub warnings: Vec<String>,
     /// The first position, and the one after the last record.
@@ -265,10 +267,10 @@ impl<'a> RestoreAll<'a> {
 
     /// Creates and locks the logs. Returns the restores that have begun, and records the outcomes of the other logs.
     async fn create_logs(&mut self, jobs: Vec<Job>) -> Vec<Restore> {
-        let client = self.client;
+        let Self { client, archive, .. } = *self;
         let begin = |job: Job| {
             let name = job.summary.source.name.clone();
-            async move { (name, create_log(client, job).await) }.boxed()
+            async move { (name, create_log(client, archive, job).await) }.boxed()
         };
 
         let mut restores = Vec::new();
@@ -388,10 +390,16 @@ async fn examine(
 }
 
 /// Creates a log, or finds it unfinished. Returns `None` if another restore has finished it since it was planned.
-async fn create_log(client: &Client, job: Job) -> Result<Option<Restore>, Error> {
+async fn create_log(
+    client: &Client,
+    archive: &Archive,
+    job: Job,
+) -> Result<Option<Restore>, Error> {
     let name = job.summary.source.name.as_str();
     let log = client.log(name).with_options(job.options);
-    if let Some(restore) = Restore::begin(client, log, job.plan, job.saved.as_ref()).await? {
+    if let Some(restore) =
+        Restore::begin(client, archive, log, job.plan, job.saved.as_ref()).await?
+    {
         return Ok(Some(restore));
     }
     match Live::read(client, name, None).await? {

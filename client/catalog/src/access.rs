@@ -239,7 +239,7 @@ impl AccessRules {
     }
 
     /// Returns the names and patterns of the logs for which a client is granted one of these rights.
-    pub(crate) fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
+    pub fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
         let matches =
             |grant: &&Grant| !grant.is_namespace && rights.iter().any(|it| grant.has(*it));
         self.grants(client).filter(matches).map(|grant| grant.pattern.as_str()).collect()

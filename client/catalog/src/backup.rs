@@ -261,6 +261,11 @@ impl Catalog {
         self.commit(Transaction::new().put(Key::AllRestored(archive), Bytes::new())).await.map(drop)
     }
 
+    /// Returns whether the cluster has [got all logs](Self::note_all_restored) of an archive.
+    pub async fn has_restored_all(&self, archive: Uuid) -> Result<bool, CatalogError> {
+        Ok(self.store.get(&Key::AllRestored(archive).to_string()).await?.is_some())
+    }
+
     /// Returns whether the log with this id has a value for each setting of a saved one.
     pub async fn has_settings(&self, id: LedgerId, saved: &SavedLog) -> Result<bool, CatalogError> {
         for keys in Vec::from_iter(saved.settings(id)) {

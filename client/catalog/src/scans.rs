@@ -10,7 +10,7 @@ use inkfast_metastore::{KeyValue, Page, Version};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{LedgerId, VersionedLedger};
 
-use crate::proto::{AnnouncedLeader, StoredOptions};
+use crate::proto::{AnnouncedLeader, StoredOptions, StoredOrigin};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind, ScanStream};
 
@@ -97,6 +97,11 @@ impl Catalog {
     /// Scans the stored options of all logs, each with the id of its log. Skips those that cannot be decoded.
     pub fn scan_options(&self) -> ScanStream<(LedgerId, StoredOptions)> {
         self.scan(Kind::Options, |key, found| key.log_id().zip(StoredOptions::of(found).ok()))
+    }
+
+    /// Scans the origins of the restored logs. Skips those that cannot be decoded.
+    pub fn scan_origins(&self) -> ScanStream<StoredOrigin> {
+        self.scan(Kind::Origin, |_, found| StoredOrigin::of(found).ok())
     }
 
     /// Returns what `pick` makes of each key of a kind. Skips the keys that cannot be parsed.

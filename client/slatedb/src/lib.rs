@@ -36,8 +36,8 @@
 //! so file n + 1 is the record at position n.
 //!
 //! SlateDB replays the log when it opens a database. To have the log trimmed, pass
-//! [`garbage_collector`](InkfastWal::garbage_collector) to SlateDB's garbage collector. If the log's policy names an
-//! archiver, the trims wait for that archiver.
+//! [`garbage_collector`](InkfastWal::garbage_collector) to SlateDB's garbage collector. The trims keep what a cursor
+//! or the archiver still needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use futures::TryFutureExt;
 use futures::stream::TryStreamExt;
-use inkfast_catalog::access::{Right, Subject};
+use inkfast_catalog::access::Subject;
 use inkfast_catalog::{CatalogError, ScanStream};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
-use inkfast_wire::Role;
 use tokio::time::sleep;
 
+use super::permissions::Permissions;
 use crate::items::RESUME_DELAY;
 use crate::{Client, Error, Items};
 
@@ -38,16 +38,24 @@ struct LedgerList {
     client: Client,
     namespace: Option<String>,
     ledgers: ScanStream<LedgerMetadata>,
+    /// None until the first request.
+    permissions: Option<Permissions>,
     last_returned: Option<LedgerId>,
 }
 
 impl Client {
-    /// Returns the names of all logs, sorted.
+    /// Returns the names of the logs on which the client has a permission, sorted. Fails with
+    /// [`Error::PermissionDenied`] if it has no grant for any log.
     pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
-        let names: BTreeSet<_> =
-            self.runtime().run(self.catalog.log_names().try_collect().err_into()).await?;
-        self.runtime().run(self.catalog.check_not_rolled_back().err_into()).await?;
-        Ok(names.into_iter().collect())
+        let list = async {
+            let permissions = Permissions::read(self).await?;
+            permissions.check_may_list_logs()?;
+            let names: BTreeSet<_> = self.catalog.log_names().try_collect().await?;
+            self.catalog.check_not_rolled_back().await?;
+            let is_visible = |name: &String| permissions.may_list(&Subject::Log(name.clone()));
+            Ok(names.into_iter().filter(is_visible).collect())
+        };
+        self.runtime().run(list).await
     }
 
     /// Returns all bookies that have not been decommissioned, running or not, sorted by id.
@@ -71,30 +79,17 @@ impl Client {
         Ok(bookies.collect())
     }
 
-    /// Fails if the client may read no ledger of a namespace, whose list would then look empty.
-    #[doc(hidden)]
-    pub async fn check_may_list(&self, namespace: Option<&str>) -> Result<(), Error> {
-        let caller = self.certificate_name();
-        let Some(namespace) = namespace.filter(|_| caller.role == Role::Client) else {
-            return Ok(());
-        };
-        let subject = Subject::Namespace(namespace.to_owned());
-        let rules = self.catalog.access_rules().await?;
-        rules
-            .check_any(&caller.name, &[Right::Read, Right::Delete], &subject)
-            .map_err(Error::PermissionDenied)
-    }
-
     /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
-    /// from the metastore page by page. It fails with [`Error::PermissionDenied`] if the client has no permission on the
-    /// namespace. It logs a warning if it skips ledgers: those whose metadata cannot be decoded, and in the list of the
-    /// namespace `default` the segments of logs that the client may not read.
+    /// from the metastore page by page. It has only the ledgers on which the client has a permission, and fails with
+    /// [`Error::PermissionDenied`] if no ledger could be among them. It skips a ledger whose metadata cannot be decoded,
+    /// with a warning.
     pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
         let ledgers = self.catalog.ledgers(namespace);
         let list = LedgerList {
             client: self.clone(),
             namespace: namespace.map(str::to_owned),
             ledgers,
+            permissions: None,
             last_returned: None,
         };
         Items::resuming(list, |mut list, has_failed| async move {
@@ -112,9 +107,14 @@ impl LedgerList {
             sleep(RESUME_DELAY).await;
             self.ledgers = self.client.catalog.ledgers(self.namespace.as_deref());
         }
-        if self.last_returned.is_none() {
-            self.client.check_may_list(self.namespace.as_deref()).await?;
-        }
+        let permissions = match &self.permissions {
+            Some(permissions) => permissions,
+            None => {
+                let permissions = Permissions::read(&self.client).await?;
+                permissions.check_may_list_ledgers(self.namespace.as_deref())?;
+                self.permissions.insert(permissions)
+            }
+        };
         loop {
             match self.ledgers.try_next().await {
                 Err(error @ CatalogError::Corrupt { .. }) => {
@@ -128,7 +128,7 @@ impl LedgerList {
                 Ok(Some(metadata)) => {
                     // The listing is in ascending id order.
                     let is_new = self.last_returned.is_none_or(|last| metadata.ledger > last);
-                    if is_new {
+                    if is_new && permissions.may_list(&Subject::of(&metadata)) {
                         self.last_returned = Some(metadata.ledger);
                         return Ok(Some(metadata));
                     }

@@ -65,9 +65,11 @@ mod tests {
         let advice = |size, racks: &str| {
             let placement = Placement { survive_rack_loss: true, ..Placement::default() };
             let rule = Rule { replication: Replication::new(size, 3, 2).unwrap(), placement };
-            let sites = Vec::from_iter(
-                racks.chars().map(|rack| Site { rack: Some(rack.into()), group: None }),
-            );
+            let sites = Vec::from_iter(racks.chars().map(|rack| Site {
+                rack: Some(rack.into()),
+                group: None,
+                host: None,
+            }));
             for_impossible_rule(rule, sites.iter())
                 .map(|advice| advice[IMPOSSIBLE.len()..].to_owned())
         };

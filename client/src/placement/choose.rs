@@ -2,7 +2,7 @@
 //! 1. A bookie belongs to the ledger's group, and appears only once.
 //! 2. Every place gets a bookie, and the rule is not violated. The [`Purpose`] decides which of the two yields.
 //! 3. A bookie that failed recently is chosen only if no other is left.
-//! 4. The replicas of each entry are spread over as many racks as possible.
+//! 4. The replicas of each entry are spread over as many racks as possible, and then over as many hosts.
 //! 5. The choice is random, weighted by free space.
 //!
 //! The algorithm is greedy, so it may miss a large striped ensemble that needs the few bookies of a rack at exact
@@ -108,7 +108,7 @@ pub fn improvement(
     let is_spare = |candidate: &&Candidate| {
         !members.contains(&candidate.bookie) && candidate.predecessor.is_none()
     };
-    let spares = shortlist(candidates.iter().filter(is_spare), members.len(), |_| false);
+    let spares = shortlist(candidates.iter().filter(is_spare), rule, |_| false);
 
     // In a striped ensemble, a good first move can rule out the ideal, so several orders are tried.
     let (mut cost, mut improved) = move_greedily(rule, members, sites.clone(), spares.clone());
@@ -212,12 +212,13 @@ impl<'a> Ensemble<'a> {
     ) -> BTreeMap<usize, &'a Candidate> {
         let admitted = candidates.iter().filter(|candidate| self.rule.admits(&candidate.site));
         let has_own_place = |candidate: &Candidate| place_of(candidate).is_some();
-        let mut shortlisted = shortlist(admitted, places.iter().count(), has_own_place);
+        let mut shortlisted = shortlist(admitted, self.rule, has_own_place);
 
         // The result of a greedy fill depends on the order of the candidates. Unless they all have the same site, try
         // several orders, and keep the best result.
         let has_choice = shortlisted.iter().any(|candidate| candidate.site != shortlisted[0].site);
         let attempts = if has_choice { ATTEMPTS_MAX } else { 1 };
+        let has_one_rack = shortlisted.iter().all(|it| it.site.rack == shortlisted[0].site.rack);
 
         let mut best = BTreeMap::new();
         let mut best_rank = None;
@@ -235,7 +236,7 @@ impl<'a> Ensemble<'a> {
                 best = chosen;
                 best_rank = Some(rank);
             }
-            let is_ideal = rank == Rank::default();
+            let is_ideal = rank == Rank::default() || (has_one_rack && cost.host_pairs == 0);
             if is_ideal {
                 break;
             }
@@ -303,7 +304,7 @@ impl<'a> Ensemble<'a> {
             let cost = *cost_by_site
                 .entry(&candidate.site)
                 .or_insert_with(|| self.rule.cost_around(&sites, place));
-            // Violations matter most, then a recent failure, and then the rest of the cost: the spread over racks.
+            // Violations matter most, then a recent failure, and then the spread over racks and hosts.
             let rank = (cost.violations, candidate.failed_lately, cost);
             // Only a repair may add a violation, because a misplaced replica is better than none.
             let is_allowed =
@@ -321,11 +322,12 @@ impl<'a> Ensemble<'a> {
     }
 }
 
-/// Returns candidates in a random order in which bookies with more free space tend to be earlier. Of interchangeable
-/// ones, it keeps the first `count`. Special candidates are always kept.
+/// Returns candidates in a random order in which bookies with more free space tend to be earlier. Of those with the
+/// same labels, it keeps as many hosts as an ensemble has places, and as many bookies of each host. Special candidates are
+/// always kept.
 fn shortlist<'a>(
     candidates: impl Iterator<Item = &'a Candidate>,
-    count: usize,
+    rule: Rule,
     is_special: impl Fn(&Candidate) -> bool,
 ) -> Vec<&'a Candidate> {
     let keyed = candidates.map(|candidate| {
@@ -341,15 +343,20 @@ fn shortlist<'a>(
     keyed.sort_unstable_by(|(key, _), (other_key, _)| key.total_cmp(other_key));
 
     let mut kept = Vec::new();
-    let mut counts = HashMap::<_, usize>::new();
+    let size = rule.replication.ensemble();
+    let mut kept_by_labels = HashMap::<_, HashMap<_, usize>>::new();
     for (_, candidate) in keyed {
         if is_special(candidate) {
             kept.push(candidate);
             continue;
         }
-        // Candidates are interchangeable if they agree in their site, and in whether they have failed lately.
-        let kept_alike = counts.entry((&candidate.site, candidate.failed_lately)).or_default();
-        if *kept_alike < count {
+        let site = &candidate.site;
+        let hosts = kept_by_labels.entry((site.labels(), candidate.failed_lately)).or_default();
+        if hosts.len() == size && !hosts.contains_key(&site.host) {
+            continue;
+        }
+        let kept_alike = hosts.entry(&site.host).or_default();
+        if *kept_alike < size {
             *kept_alike += 1;
             kept.push(candidate);
         }

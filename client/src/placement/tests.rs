@@ -10,11 +10,15 @@ fn bookie(number: usize) -> BookieId {
 }
 
 fn candidate(number: usize, rack: Option<&str>) -> Candidate {
-    Candidate::new(bookie(number), Site { rack: rack.map(str::to_owned), group: None }, 1 << 30)
+    Candidate::new(
+        bookie(number),
+        Site { rack: rack.map(str::to_owned), group: None, host: None },
+        1 << 30,
+    )
 }
 
 pub(super) fn site(rack: char) -> Site {
-    Site { rack: Some(rack.to_string()), group: None }
+    Site { rack: Some(rack.to_string()), group: None, host: None }
 }
 
 fn rule(replication: Replication, strict_racks: bool) -> Rule {
@@ -112,6 +116,41 @@ fn a_replacement_is_in_the_best_rack_there_is() {
                 let least = others.split("").filter(|rack| !rack.is_empty()).map(replaced).min();
                 assert_eq!(Some(replaced(&rack)), least, "{replication} on {before}: {rack}");
             }
+        }
+    }
+}
+
+#[test]
+fn replicas_share_no_host_while_another_one_is_free() {
+    fastrand::seed(0);
+    let host_of = |bookie: BookieId| bookie.0.as_u128() / 4;
+    // Each host has four bookies.
+    for (hosts, size, rack) in [(3, 3, None), (3, 6, None), (50, 5, None), (3, 3, Some("a"))] {
+        let on_host = |number| {
+            let mut candidate = candidate(number, rack);
+            candidate.site.host = Some(host_of(candidate.bookie).to_string());
+            candidate
+        };
+        let candidates = Vec::from_iter((0..hosts * 4).map(on_host));
+        let rule = rule(Replication::new(size, 3, 2).unwrap(), false);
+        let assert_spread = |members: &[BookieId]| {
+            for entry in 0..size as u64 {
+                let write_set = rule.replication.write_set(entry);
+                let hosts: BTreeSet<_> = write_set.map(|place| host_of(members[place])).collect();
+                assert_eq!(hosts.len(), 3, "{members:?}");
+            }
+        };
+        for _ in 0..50 {
+            let mut members = ensemble(&candidates, rule).unwrap();
+            assert_spread(&members);
+
+            let site_of = |it: &BookieId| Some(candidates[it.0.as_u128() as usize].site.clone());
+            let sites = &Vec::from_iter(members.iter().map(site_of));
+            let mut spares = candidates.clone();
+            spares.retain(|spare| !members.contains(&spare.bookie));
+            let vacancies = Vacancies { ensemble: &members, sites, places: Places::from_iter([0]) };
+            members[0] = replacements(&spares, rule, &vacancies, Purpose::Write)[&0];
+            assert_spread(&members);
         }
     }
 }

@@ -66,7 +66,7 @@ fn a_log_goes_back_to_a_position_and_forward_again() {
     run(&cluster, "log cursors orders --set ahead 350").expect_success();
     run(&cluster, "log cursors orders --set behind 50").expect_success();
 
-    let restore_all = "archive restore ./bucket orders --all --before 150";
+    let restore_all = "archive restore ./bucket orders --all --no-settings --before 150";
     assert_fails(&cluster, restore_all, "--replace");
     assert_eq!(replace(&cluster, "--before 150 --yes"), [0, 150, 0, 250]);
     assert_prints(&cluster, "log read orders --to 149", 0..150);

@@ -56,7 +56,7 @@ fn every_option_takes_a_date_and_a_trim_refuses_the_future() {
         "log trim orders --before",
         "log cursors orders --set billing",
         "archive read ./bucket orders --since",
-        "archive restore ./bucket --all --dry-run --until",
+        "archive restore ./bucket --all --no-settings --dry-run --until",
     ] {
         let outcome = run(&cluster, &format!("{option} 2020-01-01T12:00+0100"));
         assert!(outcome.stderr.contains("means 2020-01-01T11:00:00.000Z"), "{option}: {outcome}");
@@ -82,7 +82,7 @@ fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
     let restore = "archive restore ./bucket orders";
     assert_notes(
         &cluster,
-        &format!("{restore} --all --dry-run --until 2999-01-01"),
+        &format!("{restore} --all --no-settings --dry-run --until 2999-01-01"),
         "in the future",
     );
     assert_notes(&cluster, &format!("{restore} --from 150 --until 2999-01-01"), "in the future");

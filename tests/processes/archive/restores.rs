@@ -214,7 +214,8 @@ fn repeated_restores_reuse_no_position_and_keep_their_gaps() {
     archive();
 
     // The archiver sees each of these logs only before its writer has left the gap.
-    for (gaps, options) in [(2, "--all"), (3, "--all"), (4, "--newest")] {
+    for (gaps, options) in [(2, "--all --no-settings"), (3, "--all --no-settings"), (4, "--newest")]
+    {
         restore(options);
         archive();
         assert_eq!(append(&cluster, "orders", 1), gaps * GAP + 2);
@@ -377,13 +378,13 @@ fn one_command_restores_a_lost_cluster_with_its_settings() {
         &format!("{restore} --dry-run"),
         "holed begins at position 10, after a hole",
     );
-    assert_notes(&cluster, "archive restore ./bucket --all --dry-run", "no ACLs, options");
+    assert!(run(&cluster, "archive restore ./bucket --all").expect_failure(2).contains("no ACLs"));
     assert_eq!(json(&cluster, "log list"), json!([]));
 
     run(&cluster, "archive init ./other").expect_success();
     assert_fails(&cluster, &restore.replace("bucket", "other --dry-run"), "is in another archive");
     run(&cluster, "access grant * public --read").expect_success();
-    run(&cluster, "archive restore ./bucket --all sealed").expect_success();
+    run(&cluster, "archive restore ./bucket --all sealed --no-settings").expect_success();
     assert_notes(&cluster, &format!("{restore} sealed"), "lacks some settings of the backup");
     run(&cluster, "log delete sealed --yes").expect_success();
     append(&cluster, "late", 1);

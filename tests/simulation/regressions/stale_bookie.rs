@@ -71,6 +71,36 @@ fn a_corrupt_journal_does_not_shorten_an_open_ledger() {
 }
 
 #[test]
+fn a_corrupt_journal_is_reported_until_its_ledgers_are_closed_and_refilled() {
+    simulate(
+        "regressions::stale_bookie::a_corrupt_journal_is_reported_until_its_ledgers_are_closed_and_refilled",
+        || {
+            let (mut scenario, [writer, admin]) = Scenario::start(3);
+            let (ledger, [damaged, ..]) = scenario.create(writer, Replication::DEFAULT);
+            for _ in 0..10 {
+                scenario.append(ledger, 1).unwrap();
+            }
+            scenario.run_for(1);
+            scenario.cluster.kill(writer, None);
+            scenario.cluster.kill(damaged, None);
+            scenario.cluster.disk(damaged, 0).remove("index.redb").unwrap();
+            scenario.damage(damaged, ledger, EntryId::new(3));
+            scenario.cluster.start(damaged);
+            let warnings_after_a_minute = |scenario: &mut Scenario| {
+                scenario.run_for(60);
+                scenario.as_admin(admin, async |admin| {
+                    let roster = admin.catalog().roster().await.unwrap();
+                    roster.bookies.values().map(|it| it.registration.warnings.len()).sum::<usize>()
+                })
+            };
+            assert_eq!(warnings_after_a_minute(&mut scenario), 1);
+            assert_eq!(scenario.recover(admin, ledger), 10);
+            assert_eq!(warnings_after_a_minute(&mut scenario), 0);
+        },
+    );
+}
+
+#[test]
 fn a_bookie_in_limbo_knows_the_end_once_the_writer_has_resumed() {
     simulate(
         "regressions::stale_bookie::a_bookie_in_limbo_knows_the_end_once_the_writer_has_resumed",

@@ -112,7 +112,7 @@ mod tests {
     fn only_an_ack_quorum_that_a_writer_may_have_used_hides_records() {
         let ids = [1, 2].map(|id| BookieId(Uuid::from_u128(id)));
         let site = |rack: &str, group: Option<&str>| {
-            Some(Site { rack: Some(rack.to_owned()), group: group.map(str::to_owned) })
+            Some(Site { rack: Some(rack.to_owned()), group: group.map(str::to_owned), host: None })
         };
         let idle =
             Unsure { site: site("a", None), presence: Presence::Stopped, has_ledgers: false };

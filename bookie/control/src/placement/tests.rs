@@ -20,7 +20,8 @@ use crate::topology::Topology;
 
 /// Makes one candidate for each letter, which is its rack. A dash stands for no rack.
 fn in_racks(racks: &str) -> Vec<Candidate> {
-    let site = |rack| Site { rack: (rack != '-').then(|| String::from(rack)), group: None };
+    let site =
+        |rack| Site { rack: (rack != '-').then(|| String::from(rack)), group: None, host: None };
     racks
         .char_indices()
         .map(|(number, rack)| Candidate::new(bookie(number), site(rack), 1 << 30))
@@ -35,7 +36,7 @@ fn default_rule() -> Rule {
 fn clusters() -> impl Strategy<Value = Vec<Candidate>> {
     let labels = (prop::option::weighted(0.9, "[a-d]"), prop::option::weighted(0.2, "fast"));
     vec(labels, 1..=12).prop_map(|labels| {
-        let sites = labels.into_iter().map(|(rack, group)| Site { rack, group });
+        let sites = labels.into_iter().map(|(rack, group)| Site { rack, group, host: None });
         sites.enumerate().map(|(number, site)| Candidate::new(bookie(number), site, 1)).collect()
     })
 }

@@ -233,6 +233,18 @@ impl RestorePlan {
         Origin { end, ..self.origin.clone() }
     }
 
+    /// Returns the highest position at which the next writer can begin, wherever the restore is interrupted. Returns
+    /// `None` if no gap is planned.
+    pub(crate) fn next_writer_max(&self) -> Option<u64> {
+        let latest_in = |range: &Range<u64>| {
+            // The start rises with the end of the records, but falls back by a gap whenever it has reached this limit.
+            let limit = self.used_end + GAP / 2 + GAP;
+            let at_start = self.last_segment_at(range.start, Ending::Gap) + GAP;
+            (at_start + (range.end - range.start)).min(limit)
+        };
+        self.ranges.iter().map(latest_in).max().filter(|_| self.ending == Ending::Gap)
+    }
+
     /// Returns the position of the last segment of a log whose records end at a position.
     ///
     /// Suppose that `GAP` were 100, the records ended at 10, and the original log had used the positions up to 130.

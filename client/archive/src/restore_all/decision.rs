@@ -279,7 +279,13 @@ fn summarize(
     let archived_end = lineage.index(&source, branch).positions().end;
     let has_earlier_end = matches!(facts.before, Ok(Some(before)) if before < archived_end);
 
+    let may_have_had_records = saved.is_some_and(|saved| {
+        let is_open = saved.last.as_ref().is_some_and(|last| last.entry_count().is_none());
+        is_open || saved.end() > saved.metadata.first()
+    });
+
     Summary {
+        is_unarchived: may_have_had_records && lineage.index(&source, branch).is_empty(),
         ends_too_early: has_earlier_end && plan.records() == 0,
         longer_origin,
         may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(facts, saved, &source, end)),

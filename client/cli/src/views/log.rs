@@ -5,10 +5,10 @@ use std::fmt;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use inkfast::internal::Permissions;
 use inkfast::{Client, Error, Log, LogInfo, Retention};
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_control::listing::scan_logs;
-use inkfast_control::permissions::Permissions;
 use inkfast_protocol::log::Positions;
 use inkfast_text::shell::CommandLine;
 use serde::Serialize;
@@ -106,7 +106,7 @@ pub(crate) enum LogOrder {
     Time,
 }
 
-/// Reads all logs whose names are wanted, as far as a format shows them: a table has no announcements.
+/// Reads the wanted logs that the client may list, as far as a format shows them: a table has no announcements.
 pub(crate) async fn all_logs(
     client: &Client,
     is_wanted: impl Fn(&str) -> bool,
@@ -114,6 +114,7 @@ pub(crate) async fn all_logs(
 ) -> Result<Vec<ListedLog>, Error> {
     client.catalog().check_not_rolled_back().await?;
     let permissions = Permissions::read(client).await?;
+    permissions.check_may_list_logs()?;
     let mut logs = Vec::new();
     let mut to_read_individually = Vec::new();
 
@@ -121,20 +122,12 @@ pub(crate) async fn all_logs(
     // retention policy. So the logs that it does summarize have no policy.
     let with_announcements = matches!(format, Format::Json);
     for (name, info) in scan_logs(client, with_announcements).await? {
-        if !is_wanted(&name) {
+        if !is_wanted(&name) || !permissions.may_list(&Subject::Log(name.clone())) {
             continue;
         }
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
-            None => {
-                let subject = Subject::Log(name.clone());
-                match permissions.check_any(&[Right::Read, Right::Delete], &subject) {
-                    Ok(()) => to_read_individually.push(name),
-                    Err(denial) => {
-                        logs.push(ListedLog::Unreadable { log: name, error: denial.to_string() })
-                    }
-                }
-            }
+            None => to_read_individually.push(name),
         }
     }
 

@@ -405,7 +405,9 @@ impl Process {
             loop {
                 let plan = RestorePlan::new(&lineage, source.unwrap(), None, (Some(from), None))?;
                 let mut restore =
-                    Restore::begin(&self.admin, log.clone(), plan, None).await?.unwrap();
+                    Restore::begin(&self.admin, &self.archive, log.clone(), plan, None)
+                        .await?
+                        .unwrap();
                 let ctrl_c = sleep(Duration::from_millis(fastrand::u64(..120)));
                 if restore.run(&self.archive, |_| {}, ctrl_c).await? {
                     break;

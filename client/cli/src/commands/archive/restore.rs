@@ -57,6 +57,9 @@ pub(crate) struct RestoreArgs {
     /// before the backup are not restored.
     #[arg(long, value_name = "BACKUP", requires = "all")]
     settings: Option<PathBuf>,
+    /// Restores without a backup: deleted logs come back, and no ACLs, options, seals, cursors or policies do
+    #[arg(long, requires = "all", conflicts_with = "settings")]
+    no_settings: bool,
     /// Begins each log at its first position in the backup
     ///
     /// This is safe if the backup is older than the last restored record.
@@ -161,7 +164,7 @@ impl RestoreArgs {
             note(format_args!("warning: {warning}"));
         }
         let mut signals = StopSignals::new()?;
-        let Some(mut restore) = Restore::begin(&client, log, plan, None).await? else {
+        let Some(mut restore) = Restore::begin(&client, &archive, log, plan, None).await? else {
             return Err(name_taken_error(&client, name).await?);
         };
         let last_hole_end = warn_of_hole(&restore.plan, name, before);

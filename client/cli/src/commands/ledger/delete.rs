@@ -1,10 +1,10 @@
 //! `inkfast ledger delete`.
 
 use inkfast::Client;
+use inkfast::internal::Permissions;
 use inkfast::ledger::LedgerId;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_catalog::check_deletable;
-use inkfast_control::permissions::Permissions;
 use inkfast_control::writers::Writer;
 
 use super::writer_lookup::writer_of;

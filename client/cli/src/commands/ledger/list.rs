@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write as _};
 
 use inkfast::Client;
+use inkfast::internal::Permissions;
 use inkfast::ledger::{LedgerMetadata, LedgerState};
+use inkfast_catalog::access::Subject;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::Writer;
@@ -62,6 +64,10 @@ impl ListArgs {
         let topology = Topology::expected(&*client.catalog().roster().await?);
         let is_misplaced = |metadata: &LedgerMetadata| topology.misplacement(metadata).is_some();
 
+        let namespace = self.namespace.as_deref();
+        let permissions = Permissions::read(client).await?;
+        permissions.check_may_list_ledgers(namespace)?;
+
         let is_wanted = |metadata: &LedgerMetadata| {
             let has_state = match self.state {
                 None => true,
@@ -74,10 +80,10 @@ impl ListArgs {
                 }
                 Some(StateFilter::Misplaced) => is_misplaced(metadata),
             };
-            has_state && bookie.is_none_or(|bookie| metadata.bookies().contains(&bookie))
+            has_state
+                && bookie.is_none_or(|bookie| metadata.bookies().contains(&bookie))
+                && permissions.may_list(&Subject::of(metadata))
         };
-        let namespace = self.namespace.as_deref();
-        client.check_may_list(namespace).await?;
         warn_of_empty_namespace(client, namespace).await;
         let mut scan = Scan::new(client, namespace, is_wanted);
         let mut stdout = BufWriter::new(io::stdout().lock());
@@ -98,11 +104,7 @@ impl ListArgs {
                 let mut view = LedgerView::new(&metadata);
                 view.writer = writer.map(WriterView::from);
                 view.misplaced = Some(is_misplaced(&metadata));
-                // Only the list of a namespace checks that the client may read each ledger.
-                if self.namespace.is_some() {
-                    view.custom_metadata =
-                        Some(KeyValuesView::new(metadata.application_metadata()));
-                }
+                view.custom_metadata = Some(KeyValuesView::new(metadata.application_metadata()));
                 if is_json {
                     let comma = if is_first_row { "" } else { "," };
                     let object = serde_json::to_string(&view).map_err(io::Error::from)?;

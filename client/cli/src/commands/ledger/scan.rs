@@ -4,11 +4,11 @@ use std::pin::Pin;
 
 use futures::future::ready;
 use futures::stream::{Stream, StreamExt, TryStreamExt};
+use inkfast::internal::Permissions;
 use inkfast::ledger::LedgerMetadata;
 use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_control::permissions::Permissions;
 use inkfast_control::writers::{Writer, WriterQuery};
 
 use crate::advice::{LOOKUP_TIMEOUT, for_advice};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use futures::stream::TryStreamExt;
 use futures::stream::{self, StreamExt};
 use inkfast::Client;
 use inkfast_archive::internal::Pattern;
@@ -50,7 +51,10 @@ impl Selection {
     /// Returns the names of the logs that match. Fails if a pattern matches none.
     pub(super) async fn matches(&self, client: &Client) -> Result<Vec<String>, CommandError> {
         warn_of_wildcards(&self.matching);
-        let mut names = client.list_logs().await?;
+        // A log without a permission must fail the batch, so this is not the list that the ACLs filter.
+        client.catalog().check_not_rolled_back().await?;
+        let mut names: Vec<String> = client.catalog().log_names().try_collect().await?;
+        names.sort();
         for pattern in &self.matching {
             if !names.iter().any(|name| pattern.matches(name)) {
                 let why = format!(

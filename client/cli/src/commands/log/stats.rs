@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
+use inkfast::internal::Permissions;
 use inkfast::{Client, Role};
 use inkfast_catalog::access::Subject;
 use inkfast_control::cluster_scan::{ClusterScan, LogStats, MetadataScan};
-use inkfast_control::permissions::Permissions;
 use serde::Serialize;
 use tokio::time::sleep_until;
 
@@ -96,6 +96,7 @@ pub(super) async fn readable<'a, T: 'a>(
     log_of: fn(&T) -> &String,
 ) -> Result<Vec<&'a T>, CommandError> {
     let permissions = Permissions::read(client).await?;
+    permissions.check_may_list_logs()?;
     let may_read = |item: &&T| permissions.may_read(&Subject::Log(log_of(item).clone()));
     let (allowed, denied): (Vec<_>, Vec<_>) = items.partition(may_read);
 

@@ -68,6 +68,8 @@ struct RecordsView {
     gap: bool,
     #[serde(skip)]
     ends_too_early: bool,
+    #[serde(skip)]
+    is_unarchived: bool,
 }
 
 impl RestoreArgs {
@@ -86,13 +88,6 @@ impl RestoreArgs {
             }
             None => (None, None),
         };
-        if backup.is_none() {
-            note(
-                "warning: without --settings, no ACLs, options, properties, seals, cursors or policies are restored, \
-                 logs that were deleted come back, and logs that were never archived do not; positions may be confirmed \
-                 twice if a log was not archived after its last restore or gap",
-            );
-        }
 
         let progress = Progress::bar("planning logs");
         let sources = (&client, &archive, backup.as_ref());
@@ -155,6 +150,13 @@ impl RestoreArgs {
 
     /// Validates the arguments, and converts them into the choice of logs and records to restore.
     fn selection(&self) -> Result<Selection, CommandError> {
+        if self.settings.is_none() && !self.no_settings {
+            return Err(CommandError::Usage(
+                "without a backup of the metastore, deleted logs come back, and no ACLs, options, properties, seals, \
+                 cursors or policies do: pass --settings BACKUP, or --no-settings if you have none"
+                    .to_owned(),
+            ));
+        }
         let names_one_log = matches!(&self.names[..], [name] if !name.ends_with('*'));
         if !names_one_log && (self.history.id.is_some() || self.before.is_some()) {
             let why = "--id and --before apply to one log: pass its name, and no other";
@@ -218,7 +220,7 @@ fn warn_of_plan(name: &str, summary: &Summary) {
 
 impl RecoveryView {
     /// Warns of the logs that an earlier restore has left with something missing, and prints the error of each log that
-    /// could not be restored. Fails if there is such an error.
+    /// could not be restored. Fails if there is such an error, or if a log has lost all of its records.
     fn check(&self) -> Result<(), CommandError> {
         for LogView { log, lacks, .. } in &self.logs {
             let Some(lacks) = lacks else { continue };
@@ -235,8 +237,15 @@ impl RecoveryView {
                 failed_logs += 1;
             }
         }
+        let is_emptied = |log: &&LogView| log.records.as_ref().is_some_and(|it| it.is_unarchived);
+        let emptied = Vec::from_iter(self.logs.iter().filter(is_emptied).map(|it| it.log.as_str()));
         match failed_logs {
-            0 => Ok(()),
+            0 if emptied.is_empty() || self.dry_run => Ok(()),
+            0 => Err(CommandError::Failed(format!(
+                "the archive has no records of {}, restored as empty: {}; to accept that, repeat the command",
+                counted(emptied.len(), "log"),
+                emptied.join(", ")
+            ))),
             count => Err(CommandError::Failed(format!(
                 "cannot restore {}: keep the writers stopped, fix the cause, and repeat the command",
                 counted(count, "log")
@@ -257,6 +266,7 @@ impl RecordsView {
             sealed: summary.is_sealed,
             gap: summary.has_gap,
             ends_too_early: summary.ends_too_early,
+            is_unarchived: summary.is_unarchived,
         }
     }
 }
