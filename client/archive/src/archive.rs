@@ -28,6 +28,8 @@ const INLINE_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) requests: Arc<Requests>,
+    /// Whether restores do without their notes of gaps.
+    pub(crate) is_read_only: bool,
 }
 
 impl Archive {
@@ -68,7 +70,7 @@ impl Archive {
 impl Archive {
     /// Creates the archive in a bucket. Errors name it by `url`.
     pub fn new(bucket: Arc<dyn Bucket>, url: &str) -> Self {
-        Self { requests: Arc::new(Requests::new(bucket, url.into(), None)) }
+        Self { requests: Arc::new(Requests::new(bucket, url.into(), None)), is_read_only: false }
     }
 
     /// Returns the archive for a command. That waits for ten minutes of retryable errors, once the archive was found.
@@ -76,7 +78,13 @@ impl Archive {
     pub fn patient(&self, on_wait: OnWait) -> Self {
         let Requests { bucket, url, .. } = &*self.requests;
         let requests = Requests::new(Arc::clone(bucket), Arc::clone(url), Some(on_wait));
-        Self { requests: Arc::new(requests) }
+        Self { requests: Arc::new(requests), ..*self }
+    }
+
+    /// Returns the archive for restores that cannot write to it. A later restore may then use their positions again.
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        Self { is_read_only: true, ..self }
     }
 
     /// Returns how many objects and folders were listed so far.

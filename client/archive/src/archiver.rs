@@ -169,8 +169,8 @@ impl Archiver {
     /// Returns the id of the archive. Fails if that belongs to another cluster.
     async fn archive_id(&self) -> Result<Uuid, Error> {
         let id = self.archive.id().await?;
-        if *self.owned_archive.lock() != Some(id) {
-            ownership::check(&self.client, &self.archive, id).await?;
+        let is_known = *self.owned_archive.lock() == Some(id);
+        if !is_known && ownership::check(&self.client, &self.archive, id).await? {
             *self.owned_archive.lock() = Some(id);
         }
         Ok(id)

@@ -47,11 +47,14 @@ impl Archive {
         plan: &RestorePlan,
     ) -> Result<(), Error> {
         let Some(position) = plan.next_writer_max() else { return Ok(()) };
+        if self.is_read_only {
+            return Ok(());
+        }
         let noted = self.note_gap(self.id().await?, name, position / STEP * STEP).await;
         noted.map_err(|error| match error {
             Error::Invalid(why) => Error::Invalid(format!(
                 "cannot note the gap of log {name} in the archive, so a later restore could use its positions again: \
-                 allow writes under trims/ ({why})"
+                 allow writes under trims/, or accept that with --read-only-archive ({why})"
             )),
             error => error,
         })

@@ -11,12 +11,13 @@ use uuid::Uuid;
 use crate::Archive;
 
 /// Fails if the archive with this id has only logs of other clusters, none of which the client's cluster succeeds.
-pub(crate) async fn check(client: &Client, archive: &Archive, id: Uuid) -> Result<(), Error> {
+/// Returns false if it has no log yet, so that another cluster may still take it.
+pub(crate) async fn check(client: &Client, archive: &Archive, id: Uuid) -> Result<bool, Error> {
     let own = client.cluster_id();
     let clusters = archive.clusters(own).await?;
-    let Some(owner) = clusters.first() else { return Ok(()) };
+    let Some(owner) = clusters.first() else { return Ok(false) };
     if clusters.iter().any(|cluster| Some(*cluster) == own) {
-        return Ok(());
+        return Ok(true);
     }
 
     let catalog = client.catalog();
@@ -25,11 +26,11 @@ pub(crate) async fn check(client: &Client, archive: &Archive, id: Uuid) -> Resul
         let has_own_name = stored.log == stored.name;
         let is_archived = |origin: Origin| clusters.contains(&origin.log.cluster);
         if has_own_name && Origin::of_stored(stored).is_some_and(is_archived) {
-            return Ok(());
+            return Ok(true);
         }
     }
     if catalog.has_restored_all(id).await? {
-        return Ok(());
+        return Ok(true);
     }
     Err(Error::Invalid(format!(
         "the archive {archive} belongs to the cluster {owner}: give this cluster an archive of its own with `inkfast \

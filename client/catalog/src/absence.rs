@@ -24,7 +24,7 @@ fn doubt(
     }
     let may_be_from_before_restore =
         ledger.is_none_or(|ledger| ledger.get() < history.point().first_ledger);
-    let may_be_newer_than_backup = history.backup_revision.is_some() && may_be_from_before_restore;
+    let may_be_newer_than_backup = history.may_lack && may_be_from_before_restore;
     (may_be_newer_than_backup && has_older_bookies).then_some(RESTORED_ALONE)
 }
 
@@ -50,8 +50,7 @@ impl Catalog {
 
     async fn check_absence(&self, ledger: Option<LedgerId>) -> Result<(), CatalogError> {
         let history = self.history().await?;
-        let has_older_bookies =
-            history.backup_revision.is_some() && self.has_bookies_from_before_restore().await?;
+        let has_older_bookies = history.may_lack && self.has_bookies_from_before_restore().await?;
         match doubt(&history, ledger, has_older_bookies) {
             Some(why) => Err(StoreError::unavailable(why).into()),
             None => Ok(()),

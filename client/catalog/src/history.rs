@@ -46,6 +46,8 @@ pub struct History {
     eras: Vec<Era>,
     /// The revision of the backup, if the last restore has not asked the bookies.
     pub backup_revision: Option<u64>,
+    /// Whether that restore is still in doubt. One by a release before 0.2.0 is not: its cluster has been in service since.
+    pub(crate) may_lack: bool,
     /// Whether a bookie has seen a state that this history lacks. Only a restore ends that.
     pub is_rolled_back: bool,
 }
@@ -62,6 +64,7 @@ impl History {
         match Key::parse(key) {
             Some(Key::FirstLedger) => self.first_ledger = number().unwrap_or(0),
             Some(Key::BackupRevision) => self.backup_revision = number(),
+            Some(Key::MayLack) => self.may_lack = value.is_some(),
             Some(Key::RolledBack) => self.is_rolled_back = value.is_some(),
             Some(Key::Eras) => {
                 self.eras =

@@ -169,6 +169,8 @@ keys! {
     RetentionPaused = "restored/retention-paused" => (), All, No, No;
     /// the revision of the backup, if the last restore has not asked the bookies.
     BackupRevision = "restored/backup-revision" => u64, All, No, No;
+    /// exists beside that revision while the bookies may know ledgers and logs that the metastore [lacks](crate::absence).
+    MayLack = "restored/may-lack" => (), All, No, No;
     /// the latest eras of the metastore's [history](crate::history). Its leaders write it.
     Eras = "restored/eras" => Eras, All, No, No;
     /// exists from when a bookie finds that the metastore was rolled back, until a restore.
@@ -429,6 +431,7 @@ mod tests {
             (Key::FirstLedger, "restored/first-ledger"),
             (Key::RetentionPaused, "restored/retention-paused"),
             (Key::BackupRevision, "restored/backup-revision"),
+            (Key::MayLack, "restored/may-lack"),
             (Key::Eras, "restored/eras"),
             (Key::RolledBack, "restored/rolled-back"),
             (Key::AccessRestored(uuid), "restored/access/UUID"),

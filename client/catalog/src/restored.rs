@@ -66,7 +66,7 @@ fn raise_revision_to_ledger_ids(rows: &mut impl RowsMut) -> Result<(), StateErro
 /// Records that a backup was restored without the bookies. They then set their newer mirrors aside.
 pub fn note_backup(rows: &mut impl RowsMut, revision: u64) -> Result<(), StateError> {
     let record = Transaction::new().put(Key::BackupRevision, encode_number(revision));
-    apply(rows, Operation::Commit(record)).map(drop)
+    apply(rows, Operation::Commit(record.put(Key::MayLack, Vec::new()))).map(drop)
 }
 
 /// Begins a generation, the life of a metastore from one restore to the next: cancels all moves, and records the first
@@ -85,6 +85,7 @@ pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError
         .delete(Key::Eras)
         .delete(Key::RolledBack)
         .delete(Key::BackupRevision)
+        .delete(Key::MayLack)
         .put(Key::FirstLedger, encode_number(first_ledger.get()));
     let policies = state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?;
     if !policies.entries.is_empty() {

@@ -69,7 +69,10 @@ impl Responder for NewWriter {
             }
             // These requests need no state of the takeover, so they are handled as in any other operation.
             LogRequest::ReadLedgers(_) | LogRequest::DeleteCursors(_) => {
-                Plain { goal: Goal::Closed, details: &self.details }.respond(log, request).await
+                let details = &self.details;
+                Plain { goal: Goal::Closed, details, has_seen_log: false }
+                    .respond(log, request)
+                    .await
             }
         }
     }

@@ -33,6 +33,8 @@ pub(super) struct Plain<'a> {
     /// See [`LogOperation::NEEDS_END`].
     pub(super) goal: Goal,
     pub(super) details: &'a ChangeDetails,
+    /// Whether a read has found the log. Its later absence then shows a deletion.
+    pub(super) has_seen_log: bool,
 }
 
 impl Responder for Plain<'_> {
@@ -41,7 +43,8 @@ impl Responder for Plain<'_> {
         Ok(match request {
             LogRequest::ReadLog => {
                 let stored = catalog.log(&log.name).await?;
-                if stored.is_none() {
+                self.has_seen_log |= stored.is_some();
+                if !self.has_seen_log {
                     catalog.check_absence_of_log().await?;
                 }
                 LogResponse::Log(stored)
@@ -82,7 +85,7 @@ pub(super) async fn run_with<O: LogOperation>(
     details: &ChangeDetails,
 ) -> Result<O::Output, Error> {
     let goal = if O::NEEDS_END { Goal::Closed } else { Goal::Fenced };
-    let mut responder = Plain { goal, details };
+    let mut responder = Plain { goal, details, has_seen_log: false };
     log.client.runtime().run(carry_out(log, operation, &mut responder, Duration::ZERO)).await
 }
 

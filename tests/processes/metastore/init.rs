@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use crate::harness::{Cli, Library, Member, create_certs, write_config};
+use crate::harness::{Cli, Cluster, Member, create_certs, write_config};
 
 #[test]
 fn waiting_members_say_so_and_two_commands_found_one_cluster() {
@@ -27,12 +27,15 @@ fn waiting_members_say_so_and_two_commands_found_one_cluster() {
     let (cluster, _) = repeated.split_once("exists already").unwrap();
     assert!(printed.iter().all(|it| it.starts_with(cluster)), "{printed:?} {repeated}");
     assert!(repeated.contains("access is denied by default"), "{repeated}");
+}
 
-    // An interrupted command leaves an open cluster that has issued no ledger id. Any other keeps its setting.
+#[test]
+fn a_repetition_closes_only_a_cluster_that_has_issued_no_ledger_id() {
+    // An interrupted command leaves such a cluster.
+    let Cluster { cli, .. } = &Cluster::start(0);
+    let init = || String::from_utf8(cli.run(&["metastore", "init"]).expect_success()).unwrap();
+    assert!(init().ends_with("denied by default\n"));
+    // The command has taken an id itself.
     cli.run(&["access", "open"]).expect_success();
-    assert!(init().wait().expect_success().ends_with(b"denied by default\n"));
-    let library = Library::new(home.path().join("certs"), addresses.into());
-    cli.run(&["access", "open"]).expect_success();
-    library.run(library.client().catalog().next_ledger_id()).unwrap();
-    assert!(init().wait().expect_success().ends_with(b"enforces the ACLs)\n"));
+    assert!(init().ends_with("enforces the ACLs)\n"));
 }

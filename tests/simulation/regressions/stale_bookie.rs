@@ -76,7 +76,7 @@ fn a_corrupt_journal_is_reported_until_its_ledgers_are_closed_and_refilled() {
         "regressions::stale_bookie::a_corrupt_journal_is_reported_until_its_ledgers_are_closed_and_refilled",
         || {
             let (mut scenario, [writer, admin]) = Scenario::start(3);
-            let (ledger, [damaged, ..]) = scenario.create(writer, Replication::DEFAULT);
+            let (ledger, [damaged, _, _]) = scenario.create(writer, Replication::DEFAULT);
             for _ in 0..10 {
                 scenario.append(ledger, 1).unwrap();
             }

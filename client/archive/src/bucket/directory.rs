@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
 use super::{Bucket, BucketError, Entry};
-use crate::group::inherit_group;
+use crate::group::{inherit_group, inherit_owner};
 use crate::names::LOGS;
 
 /// Users outside the group must not read the records. The umask applies too.
@@ -36,7 +36,7 @@ impl Bucket for Directory {
         self.run(INHERIT_GROUP, |root, marker| {
             create_folder(root)?;
             if !root.join(marker).try_exists()? {
-                write(&root.join(marker), &[], Some(root))?;
+                write(&root.join(marker), &[], root, true)?;
             }
             File::open(root)?.sync_all()
         })
@@ -50,7 +50,11 @@ impl Bucket for Directory {
             // Create each folder below the root, but never the root itself, which may only be unmounted.
             for part in path.parent().into_iter().flatten() {
                 folder.push(part);
+                let is_new = !folder.try_exists()?;
                 create_folder(&folder)?;
+                if is_new {
+                    inherit_owner(&folder, root);
+                }
                 // An existing folder counts too, because its creator may have crashed before this step. If that was
                 // another user, this fails, and the write shows whether that matters.
                 if let Some(root) = shared_root {
@@ -60,7 +64,7 @@ impl Bucket for Directory {
 
             // Write a hidden file and rename it, so that no reader sees a part of the object.
             let partial = folder.join(format!(".{}.part", Uuid::new_v4()));
-            let written = write(&partial, &bytes, shared_root)
+            let written = write(&partial, &bytes, root, shared_root.is_some())
                 .and_then(|()| fs::rename(&partial, root.join(path)));
             // Remove the partial file after a failure, so that retries on a full disk do not leave one file each.
             if let Err(error) = written {
@@ -192,10 +196,11 @@ fn create_folder(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a file. It gets the group permissions of `shared_root`, if there is one.
-fn write(path: &Path, bytes: &[u8], shared_root: Option<&Path>) -> io::Result<()> {
+/// Creates a file below `root`, with the group permissions of that directory if it `is_shared`.
+fn write(path: &Path, bytes: &[u8], root: &Path, is_shared: bool) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(FILE_MODE).open(path)?;
-    if let Some(root) = shared_root {
+    inherit_owner(path, root);
+    if is_shared {
         inherit_group(&file, root)?;
     }
     file.write_all(bytes)?;

@@ -106,9 +106,8 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     }
     let message = if problems.any(|problem| problem.in_journal) {
         "the journal is corrupt: the lost entries remain only on other bookies. You can still \
-         start this bookie: it serves the other entries and accepts new ledgers. Once other \
-         bookies have replicas of all its ledgers, give it empty directories, and run \
-         `inkfast bookie prepare --empty`"
+         start this bookie: it serves the other entries, accepts new ledgers, and fetches the lost entries. If \
+         `inkfast status` keeps reporting it, replace the disk"
     } else {
         "the journal is intact, so no entry is lost. To repair the index, run `inkfast doctor \
          bookie --dir DIR rebuild-index`"

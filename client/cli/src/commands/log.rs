@@ -99,7 +99,7 @@ pub(crate) enum LogCommand {
     },
     /// Lists logs
     ///
-    /// A log that is denied or unreachable is listed with question marks, and the reason goes to standard error.
+    /// It has the logs on which the client has a permission. One that is unreachable is listed with question marks, and the reason goes to standard error.
     List {
         #[command(flatten)]
         filter: Filter,

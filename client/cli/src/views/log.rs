@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use inkfast::internal::Permissions;
 use inkfast::{Client, Error, Log, LogInfo, Retention};
-use inkfast_catalog::access::{Right, Subject};
+use inkfast_catalog::access::Subject;
 use inkfast_control::listing::scan_logs;
 use inkfast_protocol::log::Positions;
 use inkfast_text::shell::CommandLine;

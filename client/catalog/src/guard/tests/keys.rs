@@ -104,6 +104,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::BackupRevision => (Key::BackupRevision, number, ALL, ADMIN),
         Kind::AccessRestored => (Key::AccessRestored(uuid), empty, ALL, ADMIN),
         Kind::AllRestored => (Key::AllRestored(uuid), empty, ALL, ADMIN),
+        Kind::MayLack => (Key::MayLack, empty, ALL, ADMIN),
         Kind::Eras => (Key::Eras, empty, ALL, ADMIN),
         Kind::RolledBack => (Key::RolledBack, empty, ALL, [BOOKIES, NOBODY, NOBODY, NOBODY]),
     }

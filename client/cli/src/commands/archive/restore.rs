@@ -65,6 +65,9 @@ pub(crate) struct RestoreArgs {
     /// This is safe if the backup is older than the last restored record.
     #[arg(long, requires = "settings", hide_short_help = true)]
     trims_from_backup: bool,
+    /// Restores from an archive that cannot be written. A second restore can then confirm the same positions again
+    #[arg(long, conflicts_with = "replace", hide_short_help = true)]
+    read_only_archive: bool,
     /// Prints what --all or --replace would do, and changes nothing
     #[arg(long, requires = "planned")]
     dry_run: bool,
@@ -146,11 +149,16 @@ impl RestoreArgs {
         }
     }
 
+    fn open_archive(&self) -> Result<Archive, CommandError> {
+        let archive = self.archive.open()?;
+        Ok(if self.read_only_archive { archive.read_only() } else { archive })
+    }
+
     /// Restores the archived log named `source`. The new log is locked against writers until it is complete. After a
     /// signal or an error, this tries to unlock it, unless a fence shows that another process controls it now.
     async fn restore_one(&self, source: &str, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
-        let archive = self.archive.open()?;
+        let archive = self.open_archive()?;
         let name = self.target.as_deref().unwrap_or(source);
         let Prepared { plan, before, last_time, used_ids } =
             self.plan(&archive, source, name).await?;

@@ -77,7 +77,7 @@ impl RestoreArgs {
     pub(super) async fn restore_all(&self, config: Option<&Path>) -> Result<(), CommandError> {
         let selection = self.selection()?;
         self.period.note_times();
-        let archive = self.archive.open()?;
+        let archive = self.open_archive()?;
         // Reading the id fails early if there is no archive at the URL.
         archive.id().await?;
         let client = config::connect(User::Admin, config).await?;
@@ -238,13 +238,17 @@ impl RecoveryView {
             }
         }
         let is_emptied = |log: &&LogView| log.records.as_ref().is_some_and(|it| it.is_unarchived);
-        let emptied = Vec::from_iter(self.logs.iter().filter(is_emptied).map(|it| it.log.as_str()));
+        let emptied = Vec::from_iter(self.logs.iter().filter(is_emptied));
+        for LogView { log, .. } in &emptied {
+            note(format_args!(
+                "warning: log {log} is restored as empty, because it is not in the archive"
+            ));
+        }
         match failed_logs {
             0 if emptied.is_empty() || self.dry_run => Ok(()),
             0 => Err(CommandError::Failed(format!(
-                "the archive has no records of {}, restored as empty: {}; to accept that, repeat the command",
-                counted(emptied.len(), "log"),
-                emptied.join(", ")
+                "the archive has no records of {}: to accept that, repeat the command",
+                counted(emptied.len(), "log")
             ))),
             count => Err(CommandError::Failed(format!(
                 "cannot restore {}: keep the writers stopped, fix the cause, and repeat the command",
