@@ -20,16 +20,18 @@ stop() {
 } 2>/dev/null
 trap 'stop; rm -rf "$home"' EXIT
 
-# Starts a server, at the address `listen` if that is set, waits until it is ready, and sets `address`.
+# Starts a server, at the address `listen` if that is set, waits until it is ready, and sets `address`. If `is_empty` is
+# set, it only waits for the warning of an empty member, which has the address too.
 serve() {
-    local name=$1
+    local name=$1 level=error output=out
     shift
-    rm -f "$home/$name.out"
-    env -u INKFAST_CONFIG RUST_LOG=error "$inkfast" start "$@" --dir "$home/$name" \
+    if [ -n "${is_empty:-}" ]; then level=warn output=err; fi
+    rm -f "$home/$name.$output"
+    env -u INKFAST_CONFIG RUST_LOG=$level "$inkfast" start "$@" --dir "$home/$name" \
         --listen "${listen:-127.0.0.1:0}" --certs "$home/certs" >"$home/$name.out" 2>"$home/$name.err" &
     pids+=($!)
     for ((tries = 0; tries < 300; tries++)); do
-        if address=$(grep -m 1 -o '127.0.0.1:[0-9]*' "$home/$name.out" 2>/dev/null); then
+        if address=$(grep -m 1 -o '127.0.0.1:[0-9]*' "$home/$name.$output" 2>/dev/null); then
             return
         fi
         sleep 0.1
@@ -40,7 +42,9 @@ serve() {
 
 # This function starts a metastore, writes the client's configuration, and sets `metastore` to its address.
 start() {
-    serve m metastore
+    is_empty=yes serve m metastore
     metastore=$address
     printf 'metastore = ["%s"]\ncerts = "%s"\n' "$metastore" "$home/certs" >"$INKFAST_CONFIG"
+    "$inkfast" metastore init >/dev/null
+    "$inkfast" access open >/dev/null
 }

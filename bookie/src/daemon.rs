@@ -44,11 +44,13 @@ use crate::store::maintenance::{compaction, scrub};
 
 use claim::{check_directories, claim_directories, started_with};
 pub use config::{Config, Options};
+pub use supervisor::Bookie;
 
 mod claim;
 mod config;
 mod rejoin;
 mod standby;
+mod supervisor;
 
 /// How many pulls that were not published may wait until their entries are judged.
 const ABANDONED_PULLS_MAX: usize = 1 << 16;
@@ -61,11 +63,12 @@ const REPAIR_BUDGET_BYTES: usize = 4 << 20;
 /// How long a stopping bookie waits for each of its tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running bookie. Dropping it stops the bookie immediately, as if its process were killed. No
-/// acknowledged entry is lost.
-pub struct Bookie {
+/// A bookie from one start to its stop. Dropping it aborts all tasks.
+struct Run {
     id: BookieId,
     address: SocketAddr,
+    directories: LedgerDirectories,
+    catalog: Catalog,
     endpoint: Endpoint,
     metastore: Endpoint,
     /// The stores, and the monitor of their directories.
@@ -81,28 +84,14 @@ pub struct Bookie {
     replaced: mpsc::Receiver<Error>,
 }
 
-impl Bookie {
-    /// Starts a bookie, and returns once it is registered and serving requests.
-    ///
-    /// Waits indefinitely for the metastore, so the processes of a cluster can start in any order.
-    /// Drop the future to cancel the wait.
-    ///
-    /// An unusable directory is skipped if another one is usable, but the bookie then accepts no
-    /// new ledgers. Fails if no directory is usable; if one is in use, or belongs to another
-    /// program, cluster or bookie; if the bookie cannot listen; or if the metastore rejects it.
-    pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
-        Self::start_with(config, Options::default())
-    }
-
-    /// Like [`start`](Self::start), with advanced settings.
-    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
-        // This large future is boxed, so that it is compiled once, and not in every crate that awaits it.
+impl Run {
+    fn start(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
+        // This large future is boxed, so that it is compiled once.
         Self::start_all(config, options).boxed()
     }
 
-    /// Does the work of `start_with`: claims, opens and checks the directories, starts all tasks, and then waits for
-    /// the first registration.
-    async fn start_all(mut config: Config, options: Options) -> Result<Self, Error> {
+    /// Claims, opens and checks the directories, starts all tasks, and then waits for the first registration.
+    async fn start_all(mut config: Config, mut options: Options) -> Result<Self, Error> {
         check_addresses(&config).await?;
         config.rack = config.rack.as_deref().and_then(rack_label);
         let process = Uuid::new_v4();
@@ -112,7 +101,7 @@ impl Bookie {
         let catalog = Catalog::new(Arc::clone(&remote) as Arc<dyn Metastore>);
 
         let (claimed, predecessor, history) =
-            claim_directories(&config, options, &metastore, &remote, &catalog).await?;
+            claim_directories(&config, &mut options, &metastore, &remote, &catalog).await?;
         let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
             open_directories(&config, &catalog, claimed).await?;
         let endpoint = listen(&config, &bookie).await?.with_loss_limit(options.loss_limit);
@@ -168,9 +157,9 @@ impl Bookie {
         let (stop_registrar, stop) = oneshot::channel();
         let (stop_batches, batches_stop_signal) = oneshot::channel();
         let batches = stale_directories::publish_batches(
-            catalog,
+            catalog.clone(),
             bookie.id,
-            directories,
+            directories.clone(),
             states,
             batches_stop_signal,
         );
@@ -181,6 +170,8 @@ impl Bookie {
         let mut started = Self {
             id: bookie.id,
             address: endpoint.local_addr(),
+            directories,
+            catalog,
             endpoint,
             metastore,
             stores: stores.chain([Task::new("health monitor", monitor)]).collect(),
@@ -197,20 +188,8 @@ impl Bookie {
         if is_registered.await.is_ok() { Ok(started) } else { Err(started.failed().await) }
     }
 
-    /// Returns the address that the bookie listens on.
-    pub const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Returns the id of the bookie.
-    pub const fn id(&self) -> BookieId {
-        self.id
-    }
-
-    /// Waits until the bookie fails: another process has started with a copy of its directories, or
-    /// one of its tasks has exited, which is a bug. A disk failure does not count, because the
-    /// bookie continues to serve reads.
-    pub async fn failed(&mut self) -> Error {
+    /// Waits until a task has exited.
+    async fn failed(&mut self) -> Error {
         let tasks = self.stores.iter_mut().chain(&mut self.maintenance);
         let tasks = tasks.chain([&mut self.service, &mut self.registrar, &mut self.batches]);
         let exits = tasks.map(|task| {
@@ -225,9 +204,8 @@ impl Bookie {
         self.replaced.try_recv().unwrap_or(Error::Ended(exited_task))
     }
 
-    /// Shuts the bookie down gracefully: deregisters it, closes its connections, and writes the
-    /// entries that it has already accepted.
-    pub async fn stop(self) {
+    /// Stops the tasks in the order that loses no accepted entry.
+    async fn stop(self) {
         // The send fails only if the registrar has already exited.
         let _ = self.stop_registrar.send(());
         self.registrar.finish().await;
@@ -241,7 +219,7 @@ impl Bookie {
         self.batches.finish().await;
 
         // These tasks hold handles to the stores, whose tasks end with the last handle.
-        drop(self.maintenance);
+        drop((self.maintenance, self.directories));
         for task in self.stores {
             task.finish().await;
         }

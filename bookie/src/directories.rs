@@ -151,8 +151,7 @@ impl LedgerDirectories {
         let open: Arc<[OpenDirectory]> = open.into();
         // This says whether an operator has made the bookie read-only.
         let by_operator = watch::Sender::new(false);
-        let is_open = |dir: &Path| open.iter().any(|directory| directory.path() == dir);
-        let unavailable_metrics = UnavailableDirectories::new(&unavailable, is_open);
+        let unavailable_metrics = UnavailableDirectories::new(&unavailable);
         let has_unavailable = !unavailable.is_empty();
         let monitor =
             HealthMonitor::new(open.clone(), has_unavailable, by_operator.subscribe(), executor);
@@ -469,6 +468,11 @@ impl LedgerDirectories {
     /// Returns whether a directory of the bookie is missing or cannot be used.
     pub(crate) fn has_unavailable(&self) -> bool {
         !self.0.unavailable.is_empty()
+    }
+
+    /// Returns whether a journal may be that of a directory that is missing or cannot be used.
+    pub(crate) fn may_be_unavailable(&self, journal: Uuid) -> bool {
+        self.has_unavailable() && self.open_directories().all(|open| open.journal() != journal)
     }
 
     async fn find_or_choose(&self, ledger: LedgerId) -> Result<usize, Refusal> {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::repair::decommissioned;
 use inkfast_protocol::BookieId;
+use uuid::Uuid;
 
 /// An error that prevents a bookie from starting, or shuts it down.
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +17,25 @@ pub enum Error {
         dir: PathBuf,
         /// The reason.
         why: String,
+    },
+    /// The other directories of the bookie list a journal that none of them has.
+    #[error(
+        "one of the bookie's data directories, with the journal {journal}, is not in `dir`: add it, or if it is lost, \
+         add an empty one, and run `inkfast bookie prepare --empty`"
+    )]
+    MissingDirectory {
+        /// The id of the journal.
+        journal: Uuid,
+    },
+    /// The bookie was running on the original of a directory. A restart does not help.
+    #[error(
+        "cannot use directory {}: it is a copy, and its bookie has run on the original since: for a new bookie, empty \
+         it; to replace the original, stop that, and copy it again or run `inkfast bookie prepare --rolled-back`",
+        dir.display()
+    )]
+    Copy {
+        /// The directory.
+        dir: PathBuf,
     },
     /// The bookie was decommissioned. A restart does not help.
     #[error("cannot use directory {}: {}", dir.display(), decommissioned(*bookie))]

@@ -77,7 +77,8 @@
 //! Each directory lists the journals of all the others. While a directory is missing, the ledgers
 //! in the others are served as usual. All other ledgers are "unknown", and the bookie accepts no
 //! new ones.
-//! It also adds no directory then, because an empty one could be the mount point of the missing disk.
+//! It also adds no directory then, because an empty one could be the mount point of the missing disk. Once the missing
+//! one opens, the bookie restarts with it.
 //!
 //! # Deletion and compaction
 //! 1. Garbage collection in `cluster` learns from the metastore which ledgers were deleted. The
@@ -125,8 +126,8 @@
 //! * A client that is slow, or does not read its responses, delays only itself, and other reads of entries over 1 MiB.
 //! * Empty directories become a new bookie unless another bookie is running at the same address, or
 //!   [`Options::checks_place`] refuses them.
-//! * If several processes have copies of the same directories, only one serves requests. The others
-//!   wait for it to exit, and a process that was replaced shuts down.
+//! * If several processes have copies of the same directories, only one serves requests. A copy that meets
+//!   the running original is refused until an operator declares a rollback, and a process that was replaced shuts down.
 //! * Files of other programs are neither read nor modified.
 //!
 //! # Layers

@@ -166,10 +166,10 @@ impl DirectoryMetrics {
 pub(crate) struct UnavailableDirectories(BTreeSet<String>);
 
 impl UnavailableDirectories {
-    /// Finds the directories in the errors. An error about an open directory says that another one is missing.
-    pub(crate) fn new(errors: &[Error], is_open: impl Fn(&Path) -> bool) -> Self {
+    /// Finds the directories in the errors.
+    pub(crate) fn new(errors: &[Error]) -> Self {
         let label = |error: &Error| match error {
-            Error::Directory { dir, .. } if !is_open(dir) => Some(dir.display().to_string()),
+            Error::Directory { dir, .. } => Some(dir.display().to_string()),
             _ => None,
         };
         let mut labels: BTreeSet<_> = errors.iter().filter_map(label).collect();

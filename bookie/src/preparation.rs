@@ -1,4 +1,5 @@
-//! Marks the directories of a stopped bookie for one start as empty or as rolled back.
+//! Marks the directories of a stopped bookie for one start as empty or as rolled back. The bookie itself marks those that
+//! it has found to be copies.
 //!
 //! A mark is a hidden file in the directory that it describes, and the bookie removes it once it has started. So it does
 //! not apply to the mount point if that disk is unmounted later, as an option that stays in a unit would.
@@ -11,27 +12,20 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use inkfast_disk::Disks;
+use inkfast_disk::{Disk, Disks};
 
 use crate::Error;
 use crate::directories::identity::{self, unusable};
+use crate::directories::ownership::Directory;
 
 /// Its content is the id or the last address of the lost bookie, or nothing.
 pub(crate) const EMPTY: &str = ".prepared-empty";
 const ROLLED_BACK: &str = ".prepared-rolled-back";
+const COPY: &str = ".refused-copy";
 
 /// How long a mark of an empty directory counts. One that was put on a mount point by mistake stays hidden under the
 /// disk, and must not count when that is unmounted one day.
 const EMPTY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-
-/// What the marks say about a start.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Prepared {
-    /// Set if the empty directories replace lost ones. The text names the lost bookie, or is empty.
-    pub lost_bookie: Option<String>,
-    /// Whether the directories may be missing acknowledged entries.
-    pub is_rolled_back: bool,
-}
 
 /// Marks those of a bookie's directories that are empty as replacements of lost ones, and returns them. A missing
 /// directory is created, with the owner of its parent.
@@ -50,25 +44,54 @@ pub fn mark_rolled_back(dirs: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     mark(&existing, is_formatted, (ROLLED_BACK, ""))
 }
 
-/// Reads the marks before a start. Empty directories replace lost ones only if all of them are marked, because any other
-/// may be the mount point of a disk that is intact.
-pub fn read(dirs: &[PathBuf]) -> Prepared {
+/// Returns the mark of the empty directories, which names the lost bookie or is empty. They replace lost ones only if all
+/// of them are marked, because any other may be the mount point of a disk that is intact.
+pub fn lost_bookie(dirs: &[PathBuf]) -> Option<String> {
     let mut marks = Vec::new();
     for dir in dirs.iter().filter(|dir| !identity::exists_in(dir)) {
         marks.push(read_empty_mark(dir));
     }
     let are_all_marked = marks.iter().all(Option::is_some);
-    Prepared {
-        lost_bookie: if are_all_marked { marks.pop().flatten() } else { None },
-        is_rolled_back: dirs.iter().any(|dir| dir.join(ROLLED_BACK).exists()),
+    if are_all_marked { marks.pop().flatten() } else { None }
+}
+
+/// Returns whether a rollback is declared, by an option or by a mark in any directory. Without one, fails for a copy.
+pub(crate) fn check_marks(dirs: &[Directory], by_option: bool) -> Result<bool, Error> {
+    // A directory that cannot be read does not open, and is checked again before it does.
+    let marked = |name| dirs.iter().find(|dir| dir.disk.exists(name).unwrap_or(false));
+    let is_declared = by_option || marked(ROLLED_BACK).is_some();
+    match marked(COPY) {
+        Some(copy) if !is_declared => Err(Error::Copy { dir: copy.path.clone() }),
+        _ => Ok(is_declared),
     }
 }
 
-/// Removes the marks of a bookie that has started as `prepared`.
-pub fn remove_marks(dirs: &[PathBuf], prepared: &Prepared) {
-    let names: &[_] = if prepared.is_rolled_back { &[EMPTY, ROLLED_BACK] } else { &[EMPTY] };
-    for path in dirs.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))) {
-        // A mark that stays causes no harm: a formatted directory is not empty, and a refill can be repeated.
+/// Marks directories as copies. That also withdraws a declared rollback, which was made too early.
+pub(crate) fn mark_copies(dirs: &[Directory]) {
+    for Directory { path, disk } in dirs {
+        let _ = disk.remove(ROLLED_BACK);
+        if let Err(error) = identity::replace_file(&**disk, COPY, Vec::new) {
+            tracing::warn!(dir = %path.display(), %error, "cannot mark the directory as a copy");
+        }
+    }
+}
+
+/// Removes the marks of a directory whose limbo the metastore has recorded.
+pub(crate) fn remove_rollback_marks(disk: &dyn Disk) {
+    // If the declaration stays, the refill is repeated. A copy's mark must not outlast it.
+    let removed = [COPY, ROLLED_BACK].into_iter().try_for_each(|name| match disk.remove(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| disk.sync_names()),
+    });
+    if let Err(error) = removed {
+        tracing::warn!(%error, "cannot remove the mark of a rollback");
+    }
+}
+
+/// Removes the marks of the empty directories of a bookie that has started.
+pub fn remove_empty_marks(dirs: &[PathBuf]) {
+    for path in dirs.iter().map(|dir| dir.join(EMPTY)) {
+        // A mark that stays causes no harm, because a formatted directory is not empty.
         if path.exists()
             && let Err(error) = fs::remove_file(&path)
         {
@@ -153,14 +176,14 @@ mod tests {
         fs::create_dir(&intact).unwrap();
         fs::write(intact.join(identity::FILE), "").unwrap();
         let dirs = [intact.clone(), new.clone()];
-        assert_eq!(read(&dirs), Prepared::default());
+        assert_eq!(lost_bookie(&dirs), None);
 
         assert_eq!(mark_empty(&dirs, "n2:7001").unwrap(), std::slice::from_ref(&new));
-        assert_eq!(read(&dirs).lost_bookie.as_deref(), Some("n2:7001"));
-        assert_eq!(read(&[unmounted, intact, new.clone()]).lost_bookie, None);
+        assert_eq!(lost_bookie(&dirs).as_deref(), Some("n2:7001"));
+        assert_eq!(lost_bookie(&[unmounted, intact, new.clone()]), None);
 
         let long_ago = SystemTime::now() - 2 * EMPTY_LIFETIME;
         File::open(new.join(EMPTY)).unwrap().set_modified(long_ago).unwrap();
-        assert_eq!(read(&dirs).lost_bookie, None);
+        assert_eq!(lost_bookie(&dirs), None);
     }
 }

@@ -328,6 +328,7 @@ pub fn status_frame(report: MemberReport) -> Frame {
         free_bytes,
         backup_failure: report.backup_failure,
         backup_at_ms: report.backup_at_ms,
+        process: report.process.map(|process| Bytes::copy_from_slice(process.as_bytes())),
         certificate_renew_at_ms: certificate.as_ref().and_then(|state| state.renew_at_ms),
         certificate_rejected: certificate.and_then(|state| state.rejected),
         ..status.into()
@@ -364,6 +365,7 @@ pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
         free_bytes: raw_status.free_bytes,
         backup_failure: raw_status.backup_failure,
         backup_at_ms: raw_status.backup_at_ms,
+        process: raw_status.process.and_then(|process| Uuid::from_slice(&process).ok()),
     })
 }
 

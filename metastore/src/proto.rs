@@ -359,6 +359,9 @@ pub struct Status {
     /// When the newest scheduled backup in its directory was written, as Unix time in milliseconds.
     #[prost(uint64, optional, tag = "19")]
     pub backup_at_ms: ::core::option::Option<u64>,
+    /// The id of the member's process, which is new at each start.
+    #[prost(bytes = "bytes", optional, tag = "20")]
+    pub process: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -62,6 +62,8 @@ pub struct MemberReport {
     pub backup_failure: Option<String>,
     /// When the newest scheduled backup in its directory was written, as Unix time in milliseconds.
     pub backup_at_ms: Option<u64>,
+    /// The id of the member's process, which is new at each start. Release 0.1.8 reports none.
+    pub process: Option<Uuid>,
 }
 
 /// A member of a metastore.

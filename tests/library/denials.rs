@@ -289,7 +289,7 @@ async fn a_list_has_only_what_is_granted_and_fails_without_any_grant() {
         fixture.acls().change_access("client", |it| it.grants.push(grant.clone())).await.unwrap();
     };
 
-    fixture.grant(None).await;
+    fixture.acls().change_access("client", |it| it.grants.clear()).await.unwrap();
     assert_denied("ledgers", GRANT, ledgers()).await;
     grant(true).await;
     assert_eq!(ledgers().await.unwrap(), ["billing"]);

@@ -310,6 +310,7 @@ fn overviews_cause_no_denial_for_the_logs_of_others() {
     let mut cluster = Cluster::start(3);
     let shop = client(&cluster, "shop");
     cluster.cli.run(&["access", "close", "--force"]).expect_success();
+    cluster.cli.run(&["access", "grant", "shop", "orders", "--read"]).expect_success();
     let mut writer = write(&cluster.cli, "bills");
     writer.wait_for_line("confirmed");
     let check_impact = format!("bookie check-impact {}", cluster.bookies[0].address);

@@ -19,6 +19,27 @@ fn files_in(dir: &Path) -> String {
 }
 
 #[test]
+fn another_directory_begins_no_second_cluster_by_mistake() {
+    let home = TempDir::new().unwrap();
+    let home = home.path();
+    let created = run(home, "configure n1 n2 n3 --dir prod").expect_success();
+    assert!(created.starts_with(b"created a new cluster"));
+    let with_variable = |line: &str| {
+        let script = r#"INKFAST_CONFIG=$PWD/prod/client.toml exec "$0" "$@""#;
+        Process::start_by(script, home, None, &Vec::from_iter(line.split(' '))).wait()
+    };
+    assert!(with_variable("configure n4").expect_failure(2).contains("unset the variable"));
+    let extended = with_variable("configure n4 --dir prod").expect_success();
+    assert!(extended.starts_with(b"updated the existing cluster"));
+
+    let too_many = "a b c d e f g h i j --member";
+    for machines in [too_many, "0", "::ffff:0.0.0.0", &"n".repeat(300)] {
+        run(home, &format!("configure {machines}")).expect_failure(2);
+    }
+    assert_eq!(files_in(home).replace("prod", "").matches("toml").count(), 0);
+}
+
+#[test]
 fn machines_are_added_renewed_and_removed_and_own_settings_stay() {
     let home = TempDir::new().unwrap();
     let home = home.path();

@@ -4,8 +4,8 @@
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Daemon, Signal, StartingDaemon, UNSTRIPED, assert_keeps_confirmed, last_entry, lines,
-    wait_until,
+    Cluster, Daemon, Process, Signal, StartingDaemon, UNSTRIPED, assert_keeps_confirmed,
+    last_entry, lines, wait_until,
 };
 use crate::restarts::copy_dir;
 
@@ -15,6 +15,10 @@ const WAITS: &str = "another process is registered with this bookie id";
 /// Copies the directory of a bookie while it runs, and starts a bookie with the copy.
 fn start_copy(cluster: &Cluster, bookie: usize) -> StartingDaemon {
     copy_dir(&cluster.bookie_dir(bookie), &cluster.home().join("copy"));
+    restart_copy(cluster)
+}
+
+fn restart_copy(cluster: &Cluster) -> StartingDaemon {
     let metastore = cluster.metastore.address.to_string();
     let args = ["bookie", "--dir", "copy", "--metastore", &metastore, "--certs", "certs"];
     Daemon::spawn(cluster.home(), &[&args[..], &["--min-free", "0"]].concat())
@@ -36,15 +40,13 @@ fn wait_registered(cluster: &Cluster, bookie: &Daemon) {
 /// If the copy had served at once, it and the bookie that was away would agree that these records never
 /// existed.
 #[test]
-fn a_copy_serves_only_after_its_original_has_ended() {
+fn a_copy_that_has_met_its_original_serves_only_as_a_rollback() {
     let mut cluster = Cluster::start(3);
     let mut writer = cluster.cli.writer(UNSTRIPED);
     writer.send(lines(0..100));
     writer.wait_confirmed(99);
     cluster.bookies[2].kill();
-    let mut copy = start_copy(&cluster, 1);
-    copy.wait_for_log(WAITS);
-    copy.wait_for_log("the data directories are copies");
+    assert!(start_copy(&cluster, 1).wait().expect_failure(2).contains("it is a copy"));
 
     writer.send(lines(100..200));
     writer.wait_confirmed(199);
@@ -53,7 +55,10 @@ fn a_copy_serves_only_after_its_original_has_ended() {
     let original = cluster.bookies[1].process.take().unwrap();
     original.signal(Signal::Terminate);
     original.wait().expect_success();
-    let copy = copy.wait_ready();
+    assert!(restart_copy(&cluster).wait().expect_failure(2).contains("it is a copy"));
+    let prepare = ["bookie", "prepare", "--rolled-back", "--dir", "copy"];
+    Process::start(cluster.home(), None, &prepare).wait().expect_success();
+    let copy = restart_copy(&cluster).wait_ready();
     assert_eq!(copy.id, cluster.bookies[1].id);
     cluster.bookies[1] = copy;
 
@@ -80,12 +85,8 @@ fn an_original_that_was_replaced_ends_and_leaves_the_registration_to_the_copy() 
     wait_registered(&cluster, &copy);
 
     // A supervisor starts it again. It must not push out the copy, which is the newer one.
-    let mut original = cluster.bookies[0].respawn();
-    original.wait_for_log(WAITS);
+    assert!(cluster.bookies[0].respawn().wait().expect_failure(2).contains("it is a copy"));
     wait_registered(&cluster, &copy);
-    drop(copy);
-    let original = original.wait_ready();
-    wait_registered(&cluster, &original);
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_bookie_that_lost_a_directory_serves_the_others() {
     }
 
     restart(&mut cluster, bookie, &["--dir", "a"]);
-    assert_unhealthy(&cluster, "whose directory is not specified or is unusable");
+    assert_unhealthy(&cluster, "is not in `dir`");
     // Reads and recoveries that need the missing directory are repeated until their deadlines.
     let cli = cluster.cli.with_deadlines(&[("quorum", "5s"), ("recovery", "5s")]);
     let start_read = |ledger: &String| cli.start(&["ledger", "read", ledger]);
@@ -103,7 +103,14 @@ fn a_bookie_that_lost_a_directory_serves_the_others() {
         }
     }
 
+    // The bookie starts before the second disk is mounted.
+    let [mount_point, disk] = ["b", "disk"].map(|name| cluster.home().join(name));
+    fs::rename(&mount_point, &disk).unwrap();
     restart(&mut cluster, bookie, &["--dir", "a", "--dir", "b"]);
+    assert_unhealthy(&cluster, "cannot use directory b: the directory is empty");
+    fs::remove_dir_all(&mount_point).unwrap();
+    fs::rename(&disk, &mount_point).unwrap();
+    cluster.cli.run(&["status", "--wait", "2m"]).expect_success();
     for (ledger, n) in ledgers.iter().zip(0..) {
         assert!(cluster.cli.read(ledger) == input(n), "the content differs");
     }

@@ -17,7 +17,9 @@ pub(crate) use cli::{
     Cli, assert_fenced, assert_keeps_confirmed, last_entry, lines, recover_alone, write_config,
 };
 pub(crate) use cluster::{Cluster, STRIPED, UNSTRIPED};
-pub(crate) use daemon::{Daemon, StartingDaemon, create_certs, reserve_address, run_server};
+pub(crate) use daemon::{
+    Daemon, StartingDaemon, create_certs, create_founder, reserve_address, run_server,
+};
 pub(crate) use ledger_load::{LedgerLoad, LedgerTail};
 pub(crate) use library::Library;
 pub(crate) use metastore_cluster::{Member, MetastoreCluster};

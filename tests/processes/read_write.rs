@@ -172,7 +172,9 @@ fn custom_metadata_is_stored_and_shown_without_the_placement_rule() {
             .take()
     };
     assert_eq!(listed(&["--namespace", "default"]), shown["custom_metadata"]);
-    assert_eq!(listed(&[]), Value::Null, "this list has ledgers that the client may not read");
+    assert_eq!(listed(&[]), shown["custom_metadata"]);
+    let table = cluster.cli.run(&["ledger", "list", "--column", "query"]).expect_success();
+    assert!(String::from_utf8(table).unwrap().ends_with("  a=b\n"));
     assert_eq!(shown["survive_rack_loss"], true);
 
     for (second, why) in

@@ -211,6 +211,49 @@ fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
 }
 
 #[test]
+fn one_list_has_the_lost_ledgers_and_one_command_accepts_their_loss() {
+    let mut cluster = Cluster::start_with_short_leases(1);
+    let alone = ["--ensemble", "1", "--write-quorum", "1", "--ack-quorum", "1"];
+    let write = |cluster: &Cluster, more: &[&str]| {
+        cluster.cli.write(&[&alone, more].concat(), lines(0..100))
+    };
+    let closed = write(&cluster, &["--metadata", "topic=orders"]);
+    let open = write(&cluster, &["--leave-open"]);
+    let cli = cluster.cli.with_deadlines(&[("quorum", "5s"), ("recovery", "5s")]);
+    let run = |line: &str| cli.run(&Vec::from_iter(line.split(' ')));
+    let lost = || {
+        let list = run("ledger list --state lost --column topic").expect_success();
+        let cells = |row: &str| {
+            let mut cells = row.split_whitespace();
+            format!("{} {}", cells.next().unwrap(), cells.last().unwrap())
+        };
+        Vec::from_iter(String::from_utf8(list).unwrap().lines().skip(1).map(cells))
+    };
+
+    cluster.bookies[0].kill();
+    assert_eq!(lost(), [""; 0], "an outage is no loss");
+    fs::remove_dir_all(cluster.bookie_dir(0)).unwrap();
+    let id = cluster.bookies[0].id.clone().unwrap();
+    let shown = || String::from_utf8(run(&format!("bookie show {id}")).expect_success()).unwrap();
+    wait_until("the registration has expired", || shown().contains(", down"));
+    cluster.bookies[0].restart_with(&["--rejoin-empty", &id]);
+    let intact = write(&cluster, &["--leave-open"]);
+    let expected = [format!("{closed} orders"), format!("{open} -")];
+    wait_until("both ledgers are listed", || lost() == expected);
+
+    let accept = "ledger recover --lost --accept-loss";
+    let preview = String::from_utf8(run(&format!("{accept} --dry-run")).expect_success()).unwrap();
+    assert!(preview.contains("entries 0 to 99") && preview.contains("of 2 ledgers"), "{preview}");
+    assert!(run(accept).expect_failure(1).contains("pass --yes"));
+    assert_eq!(lost(), expected);
+    run(&format!("{accept} --yes")).expect_success();
+    assert_eq!(lost(), [""; 0]);
+    assert!(cluster.cli.show(&open).contains("force-closed"));
+    assert_eq!(cluster.cli.recover(&intact), 99);
+    run("status --wait 2m").expect_success();
+}
+
+#[test]
 fn a_bookie_can_rejoin_with_an_empty_directory() {
     let mut cluster = Cluster::start_with_short_leases(3);
     let content = lines(0..1000);

@@ -62,7 +62,7 @@ fn a_unit_with_an_expired_certificate_fails_so_that_it_is_restarted() {
     let error = start(as_unit).wait().expect_failure(1);
     assert!(error.contains("expired"), "{error}");
     authority().renew(Role::Metastore, None).unwrap();
-    start(as_unit).wait_for_line("ready metastore ");
+    start(as_unit).wait_for_log("the data directory is empty");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_prepared_directory_replaces_a_lost_one_for_one_start() {
     };
     prepare(&cluster, "--rolled-back").expect_success();
     cluster.bookies[0].restart();
-    assert!(cluster.bookies[0].process().log().contains("is_copy=true") && !has_mark());
+    assert!(cluster.bookies[0].process().log().contains("is_rolled_back=true") && !has_mark());
 
     cluster.bookies[0].kill();
     fs::remove_dir_all(&dir).unwrap();

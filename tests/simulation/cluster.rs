@@ -16,6 +16,7 @@ use inkfast_bookie::MinFree;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::guard::Guard;
 use inkfast_metastore_server::LogLimits;
+use inkfast_metastore_server::create_founder;
 use inkfast_wire::{CertificateAuthority, Identity, Role};
 use tokio::sync::{mpsc, oneshot};
 
@@ -118,8 +119,8 @@ struct Node {
     starts: u64,
     /// Whether a bookie has `--rejoin-empty` with its own address.
     rejoins: bool,
-    /// Whether a bookie has `--rolled-back`.
-    is_rolled_back: bool,
+    /// Set while a bookie has `--rolled-back`: how often it had been started before.
+    rollback_declared_at: Option<u64>,
     /// The rack and the group of a bookie.
     labels: (Option<&'static str>, Option<Group>),
 }
@@ -155,6 +156,7 @@ impl Cluster {
             (0..count).for_each(|number| cluster.add_machine(role, number, &authority));
         }
         cluster.nodes[0].is_founder = true;
+        create_founder(&cluster.world.machines[0].disks(), &dir(0)).unwrap();
         cluster.disks().for_each(|disk| disk.set_capacity_bytes(Some(DISK_BYTES)));
         cluster
     }
@@ -265,6 +267,10 @@ impl Cluster {
                 self.world.machines[index].start(run_metastore(config, options, stopped));
             }
             Role::Bookie => {
+                // A declaration is used up by a process that has begun to serve with it.
+                let Node { rollback_declared_at, is_serving, starts, .. } = &mut self.nodes[index];
+                rollback_declared_at
+                    .take_if(|at| *at + 1 < *starts && is_serving.load(Ordering::Relaxed));
                 let is_serving = Arc::<AtomicBool>::default();
                 self.nodes[index].is_serving = is_serving.clone();
                 // The address may change with a start. But by the address alone, clients notice that a new
@@ -275,7 +281,7 @@ impl Cluster {
                 let config = self.bookie_config(index);
                 let options = inkfast_bookie::Options {
                     rejoins_in_place: self.nodes[index].rejoins,
-                    is_rolled_back: self.nodes[index].is_rolled_back,
+                    is_rolled_back: self.nodes[index].rollback_declared_at.is_some(),
                     group: self.nodes[index].labels.1,
                     ..Default::default()
                 };
@@ -341,7 +347,7 @@ impl Cluster {
             restart_at: None,
             starts: 0,
             rejoins: false,
-            is_rolled_back: false,
+            rollback_declared_at: None,
             labels: (None, None),
         });
         self.world.add_machine(machine);

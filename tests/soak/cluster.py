@@ -83,6 +83,7 @@ class SoakCluster(Cluster):
         await self._create()
 
     async def _create(self) -> None:
+        self.members[0].port = self.member_port_holder.getsockname()[1]
         await self.bootstrap()
         for identity in self.identities:
             self.write_config(identity, self.home / "certs-clients")

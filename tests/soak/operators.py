@@ -293,14 +293,21 @@ class ServerOperator(Operator):
 
     async def replace_member(self) -> None:
         """bookie/docs/disaster-recovery.md, "A machine": its member."""
-        await self.cluster.start(await self._wipe(self.cluster.members[1:]))
+        member = await self._wipe(self.cluster.members[1:])
+        await within(f"the removal of {member.name}", self._remove_member(member))
+        await self.cluster.start(member)
 
     async def join_member(self) -> None:
         """bookie/docs/operate.md, "Add or remove a member": a fourth member joins, and leaves again."""
         member = await self.cluster.add_member(self.random.choice(RACKS))
         await self.cluster.can_stop(member)
+        process = member.running
+        process.was_stopped = True
         await within(f"the removal of {member.name}", self._remove_member(member))
-        await self.cluster.stop(member, signal.SIGTERM)
+        await within(f"the exit of {member.name}", process.child.wait())
+
+        require(process.child.returncode == 2, process.describe_exit())
+        member.process = None
         self.cluster.retire(member)
 
     async def _remove_member(self, member: Daemon) -> None:

@@ -14,7 +14,7 @@ use inkfast_protocol::messages::{
 };
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{
-    BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal, VersionedLedger,
+    BookieId, EntryId, Fragment, LedgerId, LedgerMetadata, Places, Refusal, VersionedLedger,
 };
 use inkfast_wire::{Backoff, Frame};
 use tokio::time::{Duration, Instant};
@@ -54,6 +54,8 @@ struct AuditedLedger<'a> {
     metadata: &'a LedgerMetadata,
     /// An entry id above all entries that were confirmed before the audit began.
     end: EntryId,
+    /// All entries below this one are confirmed, as the writer has told a bookie.
+    confirmed_end: EntryId,
     progress: BTreeMap<BookieId, Progress>,
     /// The bookies whose replicas are not known to reach the end.
     pending: BTreeSet<BookieId>,
@@ -77,7 +79,7 @@ pub(crate) struct Findings {
     pub(crate) open: OpenLedgers,
     /// The ledgers that an outage has made unreadable.
     pub(crate) unreadable: Unreadable,
-    /// The closed ledgers that may have an entry without a complete replica.
+    /// The ledgers that may have a confirmed entry without a complete replica.
     pub(crate) possibly_lost: Vec<ReportedLedger>,
     /// The open ledgers that a bookie has reported to be in limbo.
     pub(crate) in_limbo: Vec<LedgerInLimbo>,
@@ -89,6 +91,8 @@ pub(crate) struct Findings {
 pub(crate) struct ReportedLedger {
     pub(crate) metadata: LedgerMetadata,
     pub(crate) progress: BTreeMap<BookieId, Progress>,
+    /// All entries below this one are known to be confirmed. It counts only in the last fragment of an open ledger.
+    pub(crate) confirmed_end: EntryId,
 }
 
 /// An open ledger, and the bookies that have responded that it is in limbo.
@@ -192,7 +196,7 @@ fn bookies_to_ask(bookies: &Bookies, ledger: &VersionedLedger) -> BTreeSet<Booki
 
     // A mark says only that entries may be missing. A takeover marks all three replicas of the old segment, which are
     // usually complete, and their bookies clear the marks up to 3 s later.
-    let is_at_risk = may_be_lost(bookies, &ledger.value, &to_ask);
+    let is_at_risk = may_be_lost(bookies, &ledger.value, EntryId::FIRST, &to_ask);
     for bookie in all.into_iter().filter_map(|id| bookies.get(id)) {
         let is_cheap_to_ask = !bookie.is_down() && bookie.incomplete.len() <= ASKED_MARKS_MAX;
         if bookie.is_suspect(ledger.value.ledger) && (is_at_risk || is_cheap_to_ask) {
@@ -202,10 +206,22 @@ fn bookies_to_ask(bookies: &Bookies, ledger: &VersionedLedger) -> BTreeSet<Booki
     to_ask
 }
 
-/// Returns whether a ledger has a suspect replica, and an entry that only suspect or `unverified` replicas store.
+/// Returns the fragments of a ledger, each with its last entry that is known to be confirmed. In the last fragment of an
+/// open ledger, these are the entries below `confirmed_end`.
+pub(crate) fn confirmed_fragments(
+    ledger: &LedgerMetadata,
+    confirmed_end: EntryId,
+) -> impl Iterator<Item = (&Fragment, Option<EntryId>)> {
+    let growing = ledger.entry_count().is_none().then(|| ledger.last_fragment());
+    let growing = growing.map(|it| (it, confirmed_end.previous().filter(|last| *last >= it.first)));
+    ledger.fixed_fragments().chain(growing)
+}
+
+/// Returns whether a ledger has a suspect replica, and a confirmed entry that only suspect or `unverified` replicas store.
 fn may_be_lost(
     bookies: &Bookies,
     ledger: &LedgerMetadata,
+    confirmed_end: EntryId,
     unverified: &BTreeSet<BookieId>,
 ) -> bool {
     let is_suspect = |id| bookies.get(id).is_some_and(|bookie| bookie.is_suspect(ledger.ledger));
@@ -213,8 +229,7 @@ fn may_be_lost(
         return false;
     }
     let is_complete = |id| !is_suspect(id) && !unverified.contains(&id);
-    ledger
-        .fixed_fragments()
+    confirmed_fragments(ledger, confirmed_end)
         .any(|fixed| ledger.places_without_source(fixed, is_complete) != Places::default())
 }
 
@@ -233,7 +248,20 @@ pub(crate) async fn verify(
     let mut findings = Findings::default();
     let roster = bookies.roster();
     for audited in audit.ledgers.into_values() {
-        let AuditedLedger { metadata, pending, in_limbo, end, progress, writer_reports } = audited;
+        let AuditedLedger {
+            metadata,
+            pending,
+            in_limbo,
+            end,
+            confirmed_end,
+            progress,
+            writer_reports,
+        } = audited;
+        let reported = || ReportedLedger {
+            metadata: metadata.clone(),
+            progress: progress.clone(),
+            confirmed_end,
+        };
         // A replica that is still pending has not shown that it reaches the end, and one in limbo cannot.
         for bookie in pending.union(&in_limbo) {
             bookies.note_incomplete(*bookie, metadata);
@@ -244,19 +272,17 @@ pub(crate) async fn verify(
             let writer = writers::judge_for_operator(metadata, &roster, report_of);
             findings.open.add(metadata, writer, &in_limbo);
             if !in_limbo.is_empty() {
-                let reported = ReportedLedger { metadata: metadata.clone(), progress };
-                findings.in_limbo.push(LedgerInLimbo { reported, bookies: in_limbo });
+                findings.in_limbo.push(LedgerInLimbo { reported: reported(), bookies: in_limbo });
             }
-            continue;
-        }
-
-        for bookie in progress.keys() {
-            if !pending.contains(bookie) && !in_limbo.contains(bookie) {
-                bookies.note_complete(*bookie, metadata);
+        } else {
+            for bookie in progress.keys() {
+                if !pending.contains(bookie) && !in_limbo.contains(bookie) {
+                    bookies.note_complete(*bookie, metadata);
+                }
             }
         }
-        if may_be_lost(bookies, metadata, &BTreeSet::new()) {
-            findings.possibly_lost.push(ReportedLedger { metadata: metadata.clone(), progress });
+        if may_be_lost(bookies, metadata, confirmed_end, &BTreeSet::new()) {
+            findings.possibly_lost.push(reported());
         }
     }
 
@@ -320,6 +346,7 @@ impl<'a> Audit<'a> {
                 metadata,
                 // The end is unknown until `ask` has seen the first responses.
                 end: EntryId::MAX,
+                confirmed_end: EntryId::FIRST,
                 progress: BTreeMap::new(),
                 pending,
                 in_limbo: BTreeSet::new(),
@@ -368,6 +395,10 @@ impl<'a> Audit<'a> {
                 let Some(audited) = self.ledgers.get_mut(&ledger) else { continue };
                 if reported.is_in_limbo {
                     audited.in_limbo.insert(*bookie);
+                }
+                // Only a bookie that has lost data needs the writer's word to show what it lacks.
+                if let Some(end) = reported.confirmed_end.filter(|_| reported.is_in_limbo) {
+                    audited.confirmed_end = audited.confirmed_end.max(EntryId::new(end));
                 }
                 audited.writer_reports.insert(*bookie, Report::from(&reported));
                 let previous = audited.progress.insert(*bookie, progress);

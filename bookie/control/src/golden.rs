@@ -120,7 +120,10 @@ impl Runner {
                 progress.insert(*id, reported);
             }
         }
-        let found = losses::find(&[ReportedLedger { metadata, progress }], &self.cluster.bookies());
+        let found = losses::find(
+            &[ReportedLedger { metadata, progress, confirmed_end: EntryId::FIRST }],
+            &self.cluster.bookies(),
+        );
         let findings = losses::findings(&found, &self.cluster.logs());
         findings.into_iter().map(|it| format!("{}: {}", it.code.name(), it.text)).collect()
     }

@@ -34,6 +34,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_text::shell::CommandLine;
 use tokio::time::Instant;
 
+use crate::audit::LedgerInLimbo;
 use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
@@ -50,6 +51,7 @@ pub use crate::open_ledgers::OpenLedgers;
 pub use archive::ArchiveLag;
 pub use code::Code;
 pub use finding::{Finding, Severity};
+pub use lost_ledgers::{LostLedger, lost_ledgers};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
 pub use stop::{Daemons, Objections, StopCheck};
@@ -63,6 +65,7 @@ mod failed_repairs;
 mod finding;
 pub(crate) mod losses;
 mod lost_ends;
+mod lost_ledgers;
 pub(crate) mod members;
 mod misplaced;
 mod outage;
@@ -181,14 +184,14 @@ impl Health {
         let (members, responses) = responses?;
         failed_repairs::note(&mut bookies, &catalog.intents().await?);
 
-        let decommissioned =
-            bookies.iter().filter(|it| it.is_decommissioned).map(|it| it.id).collect();
-        in_limbo.retain(|ledger| lost_ends::is_lost(ledger, &decommissioned));
+        lost_ends::retain_lost(&mut in_limbo, &bookies);
         let lost_ends = in_limbo.iter().map(|ledger| ledger.reported.metadata.ledger).collect();
 
         let losses = losses::find(&possibly_lost, &bookies);
         let mut scan_findings = losses::findings(&losses, &logs);
-        scan_findings.extend(lost_ends::findings(&in_limbo));
+        // No writer can save a ledger that has lost entries, so that finding replaces the one about its end.
+        let has_entries = |it: &&LedgerInLimbo| !losses.contains(it.reported.metadata.ledger);
+        scan_findings.extend(lost_ends::findings(in_limbo.iter().filter(has_entries)));
         scan_findings.extend(of_incomplete(catalog, &bookies, &losses, &lost_ends, &open).await);
         scan_findings.extend(misplaced.findings());
         scan_findings.extend(warnings::of_logs(&logs));
@@ -447,6 +450,10 @@ async fn of_incomplete(
     if let Some(read_only) = bookies.iter().find(is_stuck) {
         let command = CommandLine::new("bookie read-only").arg(read_only.name()).arg("off");
         text.push_str(&format!("; a read-only bookie cannot catch up until you run `{command}`"));
+    }
+    if let Some(faulty) = bookies.iter().find(|it| it.has_disk_fault() && !it.incomplete.is_empty())
+    {
+        text.push_str(&format!("; bookie {} first needs its disk", faulty.name()));
     }
     if open.abandoned().any(|ledger| incomplete.contains_key(&ledger)) {
         text.push_str(

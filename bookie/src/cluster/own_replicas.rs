@@ -224,7 +224,8 @@ impl OwnReplicas {
         // A rolled-back metastore may have forgotten ledgers, whose replicas we would not have refilled. A restore
         // brings them back, but only a listing that begins after it is sure to find them.
         self.history.verify_not_restored(listed_at).await?;
-        self.client.catalog().complete_directories(self.bookie, self.process).await?;
+        let is_refilled = |journal| !self.directories.may_be_unavailable(journal);
+        self.client.catalog().complete_directories(self.bookie, self.process, is_refilled).await?;
 
         for directory in self.directories.open_directories() {
             let outcome = directory.leave_limbo().await;

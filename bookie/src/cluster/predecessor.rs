@@ -1,4 +1,4 @@
-//! Ensures that only one process serves a bookie: a new process waits for the previous one to exit.
+//! Ensures that only one process serves a bookie.
 //!
 //! A data directory may have been copied while its bookie was running. The copy is
 //! indistinguishable from the original, and if both served requests, each would report entries as
@@ -6,13 +6,16 @@
 //! is registered with its bookie id. A restart in place does not wait, because the directories show
 //! that the previous process has exited.
 //!
+//! If that other process responds, the directories are copies. They are marked, so that they do not take the bookie's
+//! place during its next restart either. Only a [declared rollback](crate::preparation) lets them start.
+//!
 //! Conversely, a process shuts down when it detects a newer one. See
 //! [`inkfast_catalog::processes`].
 
 use std::time::Duration;
 
-use inkfast::Error;
 use inkfast_catalog::{Catalog, Registration};
+use inkfast_disk::Executor;
 use inkfast_metastore::Version;
 use inkfast_protocol::BookieId;
 use inkfast_wire::{Endpoint, Remote};
@@ -20,6 +23,8 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::newcomer::remote_of;
+use crate::directories::ownership::Directory;
+use crate::{Error, preparation};
 
 /// How often the registration is read while another process has it.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -32,15 +37,15 @@ pub(crate) struct Predecessor {
     pub(crate) bookie: BookieId,
     /// The processes that are known to have exited.
     pub(crate) ended: Vec<Uuid>,
-    /// Whether it responded while this process had the directories locked. If so, they are copies,
-    /// and may be missing entries that it has acknowledged since.
-    pub(crate) was_running: bool,
+    /// The directories that this process has locked. There is at least one.
+    pub(crate) directories: Vec<Directory>,
+    pub(crate) executor: Executor,
 }
 
 impl Predecessor {
     /// Waits until no other process of the bookie is registered. Returns the version of the registration that
-    /// an ended process has left, if it has left one.
-    pub(crate) async fn wait_until_ended(&mut self) -> Result<Option<Version>, Error> {
+    /// an ended process has left, if it has left one. Fails with [`Error::Copy`] if another process responds.
+    pub(crate) async fn wait_until_ended(&self) -> Result<Option<Version>, Error> {
         // This is the other process's registration at the previous poll, with our connection to that process.
         let mut last_seen: Option<(Registration, Remote)> = None;
         loop {
@@ -64,12 +69,10 @@ impl Predecessor {
             last_seen = Some((found, remote.clone()));
 
             // We hold the locks of our directories. So a process that still responds must be using other ones.
-            if !self.was_running && remote.connection().await.is_ok() {
-                self.was_running = true;
-                tracing::warn!(
-                    bookie = %self.bookie,
-                    "the data directories are copies: the bookie is still running on the originals"
-                );
+            if remote.connection().await.is_ok() {
+                let directories = self.directories.clone();
+                self.executor.run(move || preparation::mark_copies(&directories)).await;
+                return Err(Error::Copy { dir: self.directories[0].path.clone() });
             }
             sleep(INTERVAL).await;
         }

@@ -7,6 +7,9 @@
 //! * The *durable batch*, the last journal batch that is known to be durable. A directory whose
 //!   journal ends earlier has lost the rest.
 //!
+//! An operator can also *declare* a rollback. That holds for each directory until it has been refilled, even if the
+//! directory opens only at a later start.
+//!
 //! A stale directory is in *limbo*: records of any existing ledger may be missing. The entries that
 //! it has are served, and all others are unknown, never absent. The metastore and the directory
 //! store the first ledger id that is unaffected, and the bookie's replicas below it are marked
@@ -47,8 +50,8 @@ pub(crate) struct Start {
     pub(crate) process: Uuid,
     /// The version of the registration that an ended process has left.
     pub(crate) registration: Option<Version>,
-    /// Whether the directories were copied from a process that ran on, or an operator says that they were rolled back.
-    pub(crate) is_copy: bool,
+    /// Whether an operator says that the directories were rolled back.
+    pub(crate) is_rolled_back: bool,
 }
 
 /// Compares all directories with the metastore, raises their incarnations, and puts stale ones in
@@ -61,6 +64,9 @@ pub(crate) async fn check(
     start: Start,
     directories: &LedgerDirectories,
 ) -> Result<Option<Vec<DirectoryState>>, crate::Error> {
+    if start.is_rolled_back && !declare_unopened(catalog, start.bookie, directories).await? {
+        return Ok(None);
+    }
     let mut states = Vec::new();
     for directory in directories.open_directories() {
         let Some(state) = check_directory(catalog, start, directories, directory).await? else {
@@ -71,6 +77,27 @@ pub(crate) async fn check(
     Ok(Some(states))
 }
 
+/// Records a limbo for each directory that is not open, which begins when that opens. Returns false if another process
+/// has changed a record meanwhile.
+async fn declare_unopened(
+    catalog: &Catalog,
+    bookie: BookieId,
+    directories: &LedgerDirectories,
+) -> Result<bool, crate::Error> {
+    for (journal, version, known) in catalog.directories_of(bookie).await? {
+        if directories.may_be_unavailable(journal) {
+            // The directory gets no record while it is not open, so later ledgers cannot be affected.
+            let incomplete_below = Some(catalog.next_ledger_id().await?.get());
+            let state = DirectoryState { incomplete_below, ..known };
+            match catalog.replace_directory(bookie, journal, Some(version), &state).await {
+                Err(CatalogError::Conflict { .. }) => return Ok(false),
+                recorded => recorded?,
+            }
+        }
+    }
+    Ok(true)
+}
+
 /// Does the work of `check` for one directory. Returns its new state, or none if another process got in first.
 async fn check_directory(
     catalog: &Catalog,
@@ -78,7 +105,7 @@ async fn check_directory(
     all_directories: &LedgerDirectories,
     directory: &OpenDirectory,
 ) -> Result<Option<DirectoryState>, crate::Error> {
-    let Start { bookie, process, registration, is_copy } = start;
+    let Start { bookie, process, registration, is_rolled_back } = start;
     let journal = directory.journal();
     // `known` is the metastore's state of the directory, with zeros if it has none.
     let (version, known) = catalog.directory(bookie, journal).await?.unzip();
@@ -112,7 +139,7 @@ async fn check_directory(
             all_directories.open_directories().map(OpenDirectory::journal).collect();
         catalog.replace_lost_directories(bookie, &open_journals, &[]).await?;
     }
-    if is_behind || is_copy || directory.has_lost_limbo_end().await {
+    if is_behind || is_rolled_back || directory.has_lost_limbo_end().await {
         // Any existing ledger may have lost entries here, and all of them have ids below this new one.
         let complete_from = catalog.next_ledger_id().await?;
         let dir = directory.path().display();
@@ -120,7 +147,7 @@ async fn check_directory(
             tracing::info!(%dir, %complete_from, "empty data directory: refilling it from other bookies");
         } else {
             tracing::error!(
-                %dir, %complete_from, incarnation, durable_batch, ?known, is_copy,
+                %dir, %complete_from, incarnation, durable_batch, ?known, is_rolled_back,
                 "stale data directory: entries of existing ledgers may be missing"
             );
         }
@@ -284,8 +311,12 @@ mod tests {
     use crate::store::no_ledger_ids;
 
     const BOOKIE: BookieId = BookieId(Uuid::from_u128(1));
-    const START: Start =
-        Start { bookie: BOOKIE, process: Uuid::from_u128(2), registration: None, is_copy: false };
+    const START: Start = Start {
+        bookie: BOOKIE,
+        process: Uuid::from_u128(2),
+        registration: None,
+        is_rolled_back: false,
+    };
 
     struct World {
         catalog: Catalog,
@@ -386,7 +417,7 @@ mod tests {
     async fn a_limbo_outlasts_a_metastore_that_has_forgotten_it() {
         let mut world = World::new().await;
         let (directories, _) = world.start(5).await;
-        check(&world.catalog, Start { is_copy: true, ..START }, &directories).await.unwrap();
+        check(&world.catalog, Start { is_rolled_back: true, ..START }, &directories).await.unwrap();
         drop(directories);
 
         world.catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
@@ -427,7 +458,7 @@ mod tests {
     async fn a_copy_of_a_directory_in_use_is_in_limbo_though_it_has_the_same_batches() {
         let world = World::new().await;
         let (directories, _) = world.start(5).await;
-        let start = Start { is_copy: true, ..START };
+        let start = Start { is_rolled_back: true, ..START };
         check(&world.catalog, start, &directories).await.unwrap().unwrap();
         assert!(matches!(missing(&directories, 0).await, Refusal::Unknown(_)));
     }
@@ -444,7 +475,7 @@ mod tests {
         let (executor, ids) = (Executor::Yielding, no_ledger_ids());
         let copy =
             LedgerDirectories::open(usable, vec![], None, DEFAULT_BYTES, executor, ids).await;
-        let (copy, start) = (copy.unwrap().directories, Start { is_copy: true, ..START });
+        let (copy, start) = (copy.unwrap().directories, Start { is_rolled_back: true, ..START });
         let (checked, published) = tokio::join!(
             biased;
             check(&world.catalog, start, &copy),

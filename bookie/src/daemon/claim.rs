@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use super::config::{Config, Options};
 use super::{rejoin, standby};
-use crate::Error;
 use crate::cluster::history::HistoryCheck;
 use crate::cluster::newcomer::NewBookie;
 use crate::cluster::predecessor::Predecessor;
@@ -27,15 +26,17 @@ use crate::directories::ownership::{
     self, CheckedDirectories, ClaimedDirectories, GivenDirectories,
 };
 use crate::service::writers::Writers;
+use crate::{Error, preparation};
 
 /// How often a starting bookie looks again at a metastore that it refuses.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Determines which bookie the directories belong to, or formats them for a new one. Waits for the
-/// metastore, and until no other process of the bookie is registered.
+/// metastore, and until no other process of the bookie is registered. Adds a rollback that the directories declare to
+/// the options.
 pub(super) async fn claim_directories(
     config: &Config,
-    options: Options,
+    declared: &mut Options,
     endpoint: &Endpoint,
     metastore: &Arc<RemoteMetastore>,
     catalog: &Catalog,
@@ -47,8 +48,10 @@ pub(super) async fn claim_directories(
 
     // We check the directories before we wait for the metastore, so that configuration errors are reported at once.
     let named_by_operator = config.rejoin_empty;
+    let mut options = *declared;
     let check = move || {
         let given = ownership::open(&disks, &dirs)?;
+        let is_rolled_back = preparation::check_marks(&given.opened, options.is_rolled_back)?;
         // Empty directories may replace the lost ones of a bookie. With `rejoins_in_place`, the remaining directories
         // can name that bookie instead of the operator.
         let rejoining_bookie = if named_by_operator.is_none() && options.rejoins_in_place {
@@ -57,9 +60,11 @@ pub(super) async fn claim_directories(
             named_by_operator
         };
         let checked = ownership::check(given, rejoining_bookie)?;
-        Ok::<_, Error>((checked.generation(), checked))
+        Ok::<_, Error>((checked.generation(), checked, is_rolled_back))
     };
-    let (generation, mut checked) = executor.run(check).await?;
+    let (generation, mut checked, is_rolled_back) = executor.run(check).await?;
+    options.is_rolled_back = is_rolled_back;
+    *declared = options;
 
     let usable_disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
     let history = HistoryCheck::load(Arc::clone(metastore) as _, usable_disks, executor).await;
@@ -85,12 +90,13 @@ pub(super) async fn claim_directories(
     // From now on, a rollback of the metastore is recorded in the newly formatted directories too.
     history.record_on(claimed.usable.iter().map(|(it, _)| Arc::clone(&it.disk)).collect());
 
-    let mut predecessor = Predecessor {
+    let predecessor = Predecessor {
         catalog: catalog.clone(),
         endpoint: endpoint.clone(),
         bookie: claimed.bookie.id,
         ended: claimed.ended.clone(),
-        was_running: false,
+        directories: claimed.usable.iter().map(|(directory, _)| directory.clone()).collect(),
+        executor,
     };
     loop {
         let waited = async {
@@ -99,16 +105,15 @@ pub(super) async fn claim_directories(
         };
         match waited.await {
             Ok(_) => return Ok((claimed, predecessor, history)),
-            // While the metastore is down, we serve a restore, but not if another process of this bookie was running.
-            // Our directories may then be a copy, which must not respond in place of the original.
-            Err(error) if error.is_metastore_unavailable() && !predecessor.was_running => {
-                let opened = claimed.usable.iter().map(|(it, _)| it.clone()).collect();
+            // While the metastore is down, we serve a restore.
+            Err(Error::Catalog(error)) if error.is_metastore_unavailable() => {
+                let opened = predecessor.directories.clone();
                 let given = GivenDirectories { opened, unavailable: Vec::new() };
                 // The claim has consumed the first check, and may have formatted directories since.
                 let checked = executor.run(move || ownership::check(given, None)).await?;
                 search.serve_restores_until_found(&checked).await?;
             }
-            Err(error) => wait_if_unavailable(metastore, error).await?,
+            Err(error) => return Err(error),
         }
     }
 }
@@ -213,7 +218,7 @@ async fn admit(
 /// writers that may be admitted. Waits for the metastore.
 pub(super) async fn check_directories(
     metastore: &RemoteMetastore,
-    mut predecessor: Predecessor,
+    predecessor: Predecessor,
     options: Options,
     process: Uuid,
     directories: &LedgerDirectories,
@@ -234,18 +239,19 @@ pub(super) async fn check_directories(
     read_only::apply(&roster, predecessor.bookie, directories);
 
     loop {
-        let registration = match predecessor.wait_until_ended().await {
-            Ok(registration) => registration,
-            Err(error) => {
-                wait_if_unavailable(metastore, error).await?;
-                continue;
-            }
+        let attempt = async {
+            let registration = predecessor.wait_until_ended().await?;
+            let Options { is_rolled_back, .. } = options;
+            let start = Start { bookie: predecessor.bookie, process, registration, is_rolled_back };
+            check_start(&catalog, start, directories).await
         };
-        let Predecessor { bookie, was_running, .. } = predecessor;
-        // If another process ran while we held the locks, our directories are copies, and may lack its entries.
-        let is_copy = was_running || options.is_rolled_back;
-        let start = Start { bookie, process, registration, is_copy };
-        match check_start(&catalog, start, directories).await {
+        match attempt.await {
+            Ok(Some(checked)) if options.is_rolled_back => {
+                for directory in directories.open_directories() {
+                    directory.on_disk(|disk| preparation::remove_rollback_marks(&*disk)).await;
+                }
+                return Ok(checked);
+            }
             Ok(Some(checked)) => return Ok(checked),
             // Another process got in first, so we wait for it to end.
             Ok(None) => {}

@@ -235,7 +235,7 @@ pub(crate) fn write(
 
 /// Replaces a small file as a whole, durably. The contents are asked for when the new file exists as
 /// [`NEW_FILE`], so that they can include the id of the file itself. Blocks.
-pub(super) fn replace_file(
+pub(crate) fn replace_file(
     disk: &dyn Disk,
     name: &str,
     contents: impl FnOnce() -> Vec<u8>,

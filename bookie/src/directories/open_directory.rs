@@ -5,8 +5,8 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use inkfast_disk::{Disk, Executor, MinFree, SpaceLevel};
 use inkfast_protocol::{LedgerId, Refusal};
@@ -86,6 +86,11 @@ impl OpenDirectory {
 
     pub(crate) fn path(&self) -> &Path {
         &self.directory.path
+    }
+
+    /// Returns a reference that shows for how long the directory stays locked.
+    pub(crate) fn disk(&self) -> Weak<dyn Disk> {
+        Arc::downgrade(&self.directory.disk)
     }
 
     pub(crate) const fn journal(&self) -> Uuid {

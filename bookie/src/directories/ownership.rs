@@ -221,12 +221,18 @@ pub(crate) fn check(
     check_same_bookie(&formatted)?;
     match rejoined {
         Some(bookie) => check_rejoined(bookie, &formatted, &empty, &mut unavailable)?,
-        None => unavailable.extend(missing_journals(&formatted)),
-    }
-    if !unavailable.is_empty() {
-        let why = "the directory is empty, and is not formatted while another of the bookie's \
-                   directories is missing or unusable; if it is a mount point, mount its disk";
-        unavailable.extend(empty.drain(..).map(|dir| Error::directory(&dir.path, why)));
+        None => {
+            let missing = missing_journals(&formatted);
+            if !unavailable.is_empty() || !missing.is_empty() {
+                let why = "the directory is empty, and is not formatted while one of the bookie's directories is \
+                           missing: mount its disk, or if that is lost, stop the bookie, and run `inkfast bookie \
+                           prepare --empty`";
+                unavailable.extend(empty.drain(..).map(|dir| Error::directory(&dir.path, why)));
+            }
+            // Each directory with an error of its own may explain one missing journal.
+            let explained = unavailable.len();
+            unavailable.extend(missing.into_iter().skip(explained));
+        }
     }
     if formatted.is_empty() && empty.is_empty() {
         return Err(Error::no_directory(unavailable));
@@ -341,24 +347,8 @@ fn check_same_bookie(formatted: &[(Directory, DirectoryIdentity)]) -> Result<(),
 /// Returns an error for each journal that an identity file lists, but that none of these directories contains.
 fn missing_journals(formatted: &[(Directory, DirectoryIdentity)]) -> Vec<Error> {
     let present: BTreeSet<Uuid> = formatted.iter().map(|(_, identity)| identity.journal).collect();
-    let mut reported = BTreeSet::new();
-    let mut errors = Vec::new();
-    for (dir, identity) in formatted {
-        for journal in identity.journals.difference(&present) {
-            let is_first_mention = reported.insert(*journal);
-            if !is_first_mention {
-                continue;
-            }
-            let why = format!(
-                "the file '{}' lists another journal of this bookie, {journal}, whose directory \
-                 is not specified or is unusable; keep this directory, and if the other is lost, put an empty directory \
-                 in its place, and run `inkfast bookie prepare --empty`, or pass --rejoin-empty",
-                identity::FILE
-            );
-            errors.push(Error::directory(&dir.path, why));
-        }
-    }
-    errors
+    let listed: BTreeSet<Uuid> = formatted.iter().flat_map(|(_, it)| it.journals.clone()).collect();
+    listed.difference(&present).map(|&journal| Error::MissingDirectory { journal }).collect()
 }
 
 /// Formats empty directories, and then lists all journals in all directories.

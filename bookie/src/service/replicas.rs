@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use inkfast_protocol::Refusal;
 use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicasProgress};
+use inkfast_protocol::{EntryId, Refusal};
 use inkfast_wire::Frame;
 use tokio::time::Instant;
 
@@ -39,7 +39,10 @@ impl BookieService {
             if let Some(progress) = progress {
                 let is_in_limbo = in_limbo.contains(&ledger.id);
                 let has_writer = self.writers.is_connected(ledger.id);
-                replicas.push(ReplicaProgress::new(ledger.id, progress, is_in_limbo, has_writer));
+                replicas.push(ReplicaProgress {
+                    confirmed_end: self.writers.resumes_at(ledger.id).map(EntryId::get),
+                    ..ReplicaProgress::new(ledger.id, progress, is_in_limbo, has_writer)
+                });
             }
         }
 

@@ -153,6 +153,30 @@ impl Index {
         self.parts.is_empty()
     }
 
+    /// Returns whether an epoch has a record.
+    pub(crate) fn has_epoch(&self, epoch: u64) -> bool {
+        self.parts.iter().any(|part| part.object.epoch == epoch)
+    }
+
+    /// Returns the position before which two resolved indexes have the same records, by the writers of these.
+    pub(crate) fn shared_end(&self, other: &Self) -> u64 {
+        let [own, other] = [self, other].map(|index| {
+            let mut by_writer = BTreeMap::<_, Range<u64>>::new();
+            for Part { log, object, positions } in &index.parts {
+                let known =
+                    by_writer.entry((log, object.epoch)).or_insert_with(|| positions.clone());
+                known.end = known.end.max(positions.end);
+            }
+            by_writer
+        });
+        let difference = |writer| match (own.get(writer), other.get(writer)) {
+            (Some(one), Some(two)) if one == two => None,
+            (Some(one), Some(two)) if one.start == two.start => Some(one.end.min(two.end)),
+            (one, two) => one.into_iter().chain(two).map(|positions| positions.start).min(),
+        };
+        own.keys().chain(other.keys()).filter_map(difference).min().unwrap_or(u64::MAX)
+    }
+
     /// Returns the highest epoch that has a record.
     pub(crate) fn highest_epoch(&self) -> Option<u64> {
         self.parts.iter().map(|part| part.object.epoch).max()
@@ -320,6 +344,17 @@ pub(crate) mod tests {
         let name = |&(first, end, epoch)| ObjectName { first, end, epoch, hash: String::new() };
         let log = LogIdentity { name: "log".to_owned(), cluster: uuid::Uuid::nil(), id: 1 };
         Index::new(log, objects.iter().map(name).collect(), Vec::new())
+    }
+
+    #[test]
+    fn two_histories_share_the_records_before_they_diverge() {
+        let shared_end = |objects, epoch| {
+            let resolved = |branch| index(objects).resolve(Some(branch));
+            resolved(Branch::Newest).shared_end(&resolved(Branch::Of(epoch)))
+        };
+        assert_eq!(shared_end(&[(0, 10, 1), (10, 20, 2)], 1), u64::MAX);
+        let diverged = [(0, 20, 1), (10, 15, 3)];
+        assert_eq!([shared_end(&diverged, 1), shared_end(&diverged, 3)], [10, u64::MAX]);
     }
 
     pub(crate) fn plan(index: &Index, positions: Range<u64>) -> String {

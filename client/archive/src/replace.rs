@@ -34,6 +34,7 @@ use decision::{Decision, Facts, decide};
 
 mod comparison;
 mod decision;
+mod unfinished;
 
 /// How often the transaction is tried, because of trims or unknown outcomes.
 const TRIES_MAX: usize = 16;
@@ -99,28 +100,6 @@ impl Preview {
 }
 
 impl<'a> Replacement<'a> {
-    /// Returns the restore of a log whose replacement has stopped after step 4, if there is one. `client` must be an admin.
-    pub async fn unfinished(
-        client: &Client,
-        archive: &Archive,
-        name: &str,
-    ) -> Result<Option<Restore>, Error> {
-        let Some(log) = client.catalog().log(name).await? else { return Ok(None) };
-        let Some(state) = log.value.restoring else { return Ok(None) };
-        let stored = client.catalog().origin(name, log.value.id).await?;
-        let of_replacement = stored.filter(|origin| origin.planned_end.is_some());
-        let Some(origin) = of_replacement.and_then(Origin::of_stored) else { return Ok(None) };
-
-        let lineage = Lineage::read(archive, std::slice::from_ref(&origin.log)).await?;
-        let positions = (Some(log.value.first()), Some(state.end));
-        let mut plan = RestorePlan::new(&lineage, &origin.log, origin.branch, positions)?;
-        plan.is_replacement = true;
-        // After a restore of the metastore, the archive may know positions that the log has forgotten.
-        plan.avoid(Lineage::read(archive, &archive.logs(name).await?).await?.used_end());
-        plan.avoid(archive.noted_position(name).await?);
-        Restore::begin(client, archive, client.log(name), plan, None).await
-    }
-
     /// Reads the log, and changes nothing. `client` must be an admin without an archive.
     pub async fn new(
         client: &'a Client,
@@ -235,9 +214,6 @@ impl<'a> Replacement<'a> {
 
     /// Commits step 4, and returns the handle of the new log.
     async fn swap(&self, decision: &Decision) -> Result<Log, Error> {
-        let Decision { plan, .. } = decision;
-        let stored = plan.origin.to_stored(self.log.name());
-        let origin = StoredOrigin { planned_end: Some(plan.planned_end()), ..stored };
         let mut log = self.log.clone();
         for attempt in 0..TRIES_MAX {
             let current = read_log(self.client, self.log.name()).await?;
@@ -254,8 +230,7 @@ impl<'a> Replacement<'a> {
                 *position = decision.cursor_max.min(*position);
             }
             log = log.with_options(options(Some(&saved), self.target.options));
-            let start = (plan.positions().start, plan.state());
-            if log.create_for_restore(start, origin.clone(), Some(&saved), Some(&current)).await? {
+            if create_in_place_of(&log, &current, &decision.plan, &saved).await? {
                 return Ok(log);
             }
         }
@@ -294,10 +269,7 @@ impl<'a> Replacement<'a> {
     }
 
     async fn saved(&self) -> Result<SavedLog, Error> {
-        let mut saved = self.client.catalog().saved_log(self.log.name(), &self.found).await?;
-        saved.keep_archives();
-        saved.check_fits_one_transaction()?;
-        Ok(saved)
+        saved_settings(self.client, self.log.name(), &self.found).await
     }
 
     /// Lists the log, the other logs that have had its name, and their origins.
@@ -364,6 +336,27 @@ impl<'a> Replacement<'a> {
             self.log.name()
         ))
     }
+}
+
+/// Returns the settings that the replacement of a log gets.
+async fn saved_settings(client: &Client, name: &str, log: &LogMetadata) -> Result<SavedLog, Error> {
+    let mut saved = client.catalog().saved_log(name, log).await?;
+    saved.keep_archives();
+    saved.check_fits_one_transaction()?;
+    Ok(saved)
+}
+
+/// Tries once to commit step 4. Returns whether that is known to have succeeded.
+async fn create_in_place_of(
+    log: &Log,
+    current: &VersionedLog,
+    plan: &RestorePlan,
+    saved: &SavedLog,
+) -> Result<bool, Error> {
+    let stored = plan.origin.to_stored(log.name());
+    let origin = StoredOrigin { planned_end: Some(plan.planned_end()), ..stored };
+    let start = (plan.positions().start, plan.state());
+    log.create_for_restore(start, origin, Some(saved), Some(current)).await
 }
 
 async fn read_log(client: &Client, name: &str) -> Result<VersionedLog, Error> {

@@ -88,13 +88,7 @@ impl Restore {
             }
 
             plan.check_continues(&log, &current.value).await?;
-            // The log may have replaced another one, whose deletion and whose plan for the end still apply.
-            if let Some(planned_end) = log.planned_end(current.value.id).await? {
-                log.delete_replaced(current.value.id).await?;
-                let first_ledger = catalog.first_ledger_since_restore().await?;
-                let may_be_rolled_back = first_ledger.is_some_and(|first| current.value.id < first);
-                plan.adopt(planned_end, may_be_rolled_back);
-            }
+            plan.adopt_from(client, &log, current.value.id).await?;
             if !has_created_log {
                 archive.note_planned_gap(log.name(), &plan).await?;
             }
@@ -373,6 +367,22 @@ impl Restore {
 }
 
 impl RestorePlan {
+    /// If the unfinished log with this id has replaced another one, finishes that deletion, and adopts the planned end.
+    pub(crate) async fn adopt_from(
+        &mut self,
+        client: &Client,
+        log: &Log,
+        id: LedgerId,
+    ) -> Result<(), Error> {
+        if let Some(planned_end) = log.planned_end(id).await? {
+            log.delete_replaced(id).await?;
+            let first_ledger = client.catalog().first_ledger_since_restore().await?;
+            let may_be_rolled_back = first_ledger.is_some_and(|first| id < first);
+            self.adopt(planned_end, may_be_rolled_back);
+        }
+        Ok(())
+    }
+
     /// Fails unless this plan continues the restore of an unfinished log.
     pub(crate) async fn check_continues(
         &self,
@@ -402,7 +412,7 @@ impl RestorePlan {
             )));
         }
         let missing = first..self.index.positions().start;
-        if !missing.is_empty() && !is_gap(&missing) {
+        if !is_same_replacement && !missing.is_empty() && !is_gap(&missing) {
             return Err(Error::Invalid(format!(
                 "log {} is an unfinished restore from position {first}, which the archive no longer has: delete it, and \
                  repeat the command",

@@ -206,17 +206,18 @@ impl Catalog {
         Ok(unless_conflict(self.replica_commits.commit(transaction).await)?.is_some())
     }
 
-    /// Records that all data directories of a bookie are refilled. The caller has completed all
+    /// Records that the data directories of a bookie with some journals are refilled. The caller has completed their
     /// replicas. Fails if `process` is not the registered one of the bookie.
     pub async fn complete_directories(
         &self,
         bookie: BookieId,
         process: Uuid,
+        is_refilled: impl Fn(Uuid) -> bool,
     ) -> Result<(), CatalogError> {
         let directories = self.directories_of(bookie).await?.into_iter();
         let mut transaction = Transaction::new();
-        for (journal, version, state) in
-            directories.filter(|(.., state)| state.incomplete_below.is_some())
+        for (journal, version, state) in directories
+            .filter(|(it, _, state)| state.incomplete_below.is_some() && is_refilled(*it))
         {
             let complete = DirectoryState { incomplete_below: None, ..state };
             let key = Key::Directory(bookie, journal);

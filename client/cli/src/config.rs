@@ -114,7 +114,7 @@ pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, Co
 }
 
 /// Returns `file`, or else the file that the environment names.
-fn path(file: Option<&Path>) -> Option<PathBuf> {
+pub(crate) fn path(file: Option<&Path>) -> Option<PathBuf> {
     let variable = || std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
     file.map(Path::to_owned).or_else(|| variable().map(PathBuf::from))
 }

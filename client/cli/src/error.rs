@@ -3,8 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use inkfast_bookie::Error as BookieError;
 use inkfast_catalog::CatalogError;
 use inkfast_metastore::Error as StoreError;
+use inkfast_metastore_server::Error as MemberError;
 use inkfast_testing::Error as ClusterError;
 use inkfast_wire::IdentityError;
 
@@ -31,10 +33,10 @@ pub(crate) enum CommandError {
     Identity(#[from] IdentityError),
     /// The metastore failed.
     #[error(transparent)]
-    Metastore(#[from] inkfast_metastore_server::Error),
+    Metastore(#[from] MemberError),
     /// The bookie failed.
     #[error(transparent)]
-    Bookie(#[from] inkfast_bookie::Error),
+    Bookie(#[from] BookieError),
     /// Standard output failed.
     #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
@@ -63,7 +65,8 @@ impl CommandError {
     /// SIGINT after Ctrl-C, else 1.
     pub(crate) fn status(&self) -> u8 {
         match self {
-            Self::Bookie(inkfast_bookie::Error::Decommissioned { .. })
+            Self::Bookie(BookieError::Decommissioned { .. } | BookieError::Copy { .. })
+            | Self::Metastore(MemberError::RolledBack { .. } | MemberError::Removed { .. })
             | Self::Usage(_)
             | Self::Identity(IdentityError::Name { .. })
             | Self::Cluster(ClusterError::Bookies(_) | ClusterError::Metastores(_)) => 2,

@@ -480,6 +480,9 @@ pub struct ReplicaProgress {
     /// Whether the ledger's writer is connected to this bookie.
     #[prost(bool, optional, tag = "6")]
     pub has_writer: ::core::option::Option<bool>,
+    /// The writer has told this process of the bookie that all entries below this one are confirmed.
+    #[prost(uint64, optional, tag = "7")]
+    pub confirmed_end: ::core::option::Option<u64>,
 }
 /// Asks the bookie to test its data directories. The bookie responds with ProbeResult.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

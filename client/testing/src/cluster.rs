@@ -264,6 +264,10 @@ impl Cluster {
             authority.issue(role, None)?;
         }
 
+        if known.metastores.is_empty() {
+            inkfast_metastore_server::create_founder(&Disks::Os, &member_dir(&dir, 0))?;
+        }
+        check_members(&dir, known.metastores.len())?;
         let metastores = start_metastores(&dir, metastore_listen, racks).await?;
         let addresses: Vec<_> = metastores.iter().map(|slot| slot.address.to_string()).collect();
         let config =
@@ -303,7 +307,26 @@ fn start_metastore(
     MetastoreServer::start_with(config, options)
 }
 
-/// Starts the members one at a time: the first bootstraps the cluster, and the others join it.
+fn member_dir(dir: &Path, index: usize) -> PathBuf {
+    dir.join(match index {
+        // The first directory has no number, so that older clusters with a single member still start.
+        0 => "metastore".to_owned(),
+        _ => format!("metastore-{}", index + 1),
+    })
+}
+
+/// Fails if the directory of one of the first `count` members is missing or empty. That member would wait for ever.
+fn check_members(dir: &Path, count: usize) -> Result<(), inkfast_metastore_server::Error> {
+    let is_empty = |path: &PathBuf| !fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());
+    let Some(path) = (0..count).map(|index| member_dir(dir, index)).find(is_empty) else {
+        return Ok(());
+    };
+    let why = "it is missing or empty, although the cluster has run before: put it back, or use a new \
+               directory for the whole cluster";
+    Err(inkfast_metastore_server::Error::Directory { path, why: why.to_owned() })
+}
+
+/// Starts the members one at a time. A new one joins those before it.
 async fn start_metastores(
     dir: &Path,
     listen_addresses: Vec<String>,
@@ -313,11 +336,7 @@ async fn start_metastores(
     let mut slots = Vec::<MetastoreSlot>::new();
     for (index, listen) in listen_addresses.into_iter().enumerate() {
         let mut config = inkfast_metastore_server::Config {
-            dir: dir.join(match index {
-                // The first directory has no number, so that older clusters with a single member still start.
-                0 => "metastore".to_owned(),
-                _ => format!("metastore-{}", index + 1),
-            }),
+            dir: member_dir(dir, index),
             listen,
             advertise: None,
             join: slots.iter().map(|slot| slot.address.to_string()).collect(),

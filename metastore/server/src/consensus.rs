@@ -254,9 +254,10 @@ impl Consensus {
     /// Waits until this member can no longer take part, and returns why and what to do: openraft's
     /// core, the state machine or the task that confirms reads has exited, or the directory was rolled
     /// back or has diverged.
-    pub(crate) async fn failed(&self) -> String {
-        let with_restart_advice =
-            |why: String| format!("{why}; fix the cause and restart the member");
+    pub(crate) async fn failed(&self) -> crate::Error {
+        let with_restart_advice = |why: String| {
+            crate::Error::Ended(format!("{why}; fix the cause and restart the member"))
+        };
         let mut core_ended = pin!(self.core_ended());
         let mut state_machine = self.0.state_machine.clone();
         tokio::select! {
@@ -273,6 +274,16 @@ impl Consensus {
             Ok(why) => with_restart_advice(why),
             Err(_) => with_restart_advice("a Raft task panicked".to_owned()),
         }
+    }
+
+    /// Stops this member for good, because its directory is a copy.
+    pub(crate) async fn stop_as_copy(&self) {
+        self.0.rollback.fail(rollback::Failure::RolledBack).await;
+    }
+
+    /// Stops this member, because the leader no longer lists it.
+    pub(crate) async fn stop_as_removed(&self) {
+        self.0.rollback.fail(rollback::Failure::Removed).await;
     }
 
     /// Waits until openraft's main task, its core, has exited. Returns the reason.

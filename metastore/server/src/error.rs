@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use inkfast_metastore::state::StateError;
 
+use inkfast_text::shell::CommandLine;
 use uuid::Uuid;
 
 /// Why a member did not start, or stopped working.
@@ -41,13 +42,22 @@ pub enum Error {
         /// The format of the file.
         found: u32,
     },
-    /// The directory is an older copy, which is missing changes that the member had acknowledged.
+    /// The directory is an older copy, which is missing changes that the member had acknowledged, or the member has
+    /// run on the original meanwhile.
     #[error(
-        "this directory is an older copy, which is missing changes that the member had \
-         acknowledged: remove member {member} from the metastore, and join again with an empty \
-         directory"
+        "this directory is an older copy of that of member {member}, which has voted or acknowledged changes \
+         without it: move it aside, and start this member on an empty directory, with an address of its own"
     )]
     RolledBack {
+        /// The id of the member.
+        member: Uuid,
+    },
+    /// An admin has removed the member, perhaps to replace it.
+    #[error(
+        "member {member} was removed from the cluster, and cannot rejoin: disable it, or move its directory aside \
+         and start it on an empty one"
+    )]
+    Removed {
         /// The id of the member.
         member: Uuid,
     },
@@ -71,7 +81,7 @@ pub enum Error {
     /// No cluster was created. The text says why, and what to do.
     #[error("{0}")]
     NotFounded(String),
-    /// The member stopped working: its disk failed, Raft stopped, its directory was rolled back, or
+    /// The member stopped working: its disk failed, Raft stopped, or
     /// its history has diverged from the leader's. The text says what to do next.
     #[error("this member cannot continue: {0}")]
     Ended(String),
@@ -90,6 +100,15 @@ pub(crate) fn diverged(member: Uuid) -> String {
         "the history of member {member} has diverged: it has applied committed changes that the \
          leader is missing, probably because another member was started from a disk snapshot. Keep \
          this directory, stop all members, and run `inkfast metastore recover` with it as the source"
+    )
+}
+
+/// Says why an empty member cannot join at the address of the member `holder`.
+pub(crate) fn address_taken(holder: Uuid, address: &str) -> String {
+    format!(
+        "member {holder} has the address {address}, but this directory is not its own: mount its disk and restart the \
+         member, or if that disk is lost, run `{}`",
+        CommandLine::new("metastore remove-member").arg(holder)
     )
 }
 

@@ -74,13 +74,15 @@
 //! # Members
 //! A member's identity is created with its directory, and the other members verify it on every
 //! connection. A member that has lost its directory therefore returns with a new identity, and
-//! cannot vote twice. An empty member with addresses to join waits for their cluster, or until
-//! [`found_cluster`] makes it the first member of a new one. A new member starts as a learner, and becomes a voter once it has caught up.
+//! cannot vote twice. An empty member waits for the cluster at its addresses to join, or until
+//! [`found_cluster`] makes it the first member of a new one. It also waits until an admin has removed any member that
+//! has its address. A new member starts as a learner, and becomes a voter once it has caught up.
 //! Membership changes use joint consensus, one at a time, and only if the responding members form a
-//! majority both before and after. A new member replaces an unresponsive one at the same address.
+//! majority both before and after.
 //!
 //! A member stops permanently if it has lost entries that it had acknowledged, or has applied
-//! entries that the leader is missing. Both mean that a directory was replaced by an older copy.
+//! entries that the leader is missing. Both mean that a directory was replaced by an older copy. It also stops if it
+//! was removed, or if another process responds with its id.
 //!
 //! A disk error stops the member: a failed fsync is never retried. [`MetastoreServer::failed`]
 //! reports it, and the other members continue.
@@ -130,18 +132,22 @@ pub use backup::{
 };
 pub use backup::{BackupSummary, RestoreSummary, backup_directory, check_backup, restore};
 pub use error::Error;
-pub use membership::founding::{Founded, found_cluster};
+pub use membership::founding::{Founded, create_founder, found_cluster};
 pub use options::{LogLimits, Options};
 pub use storage::state_table::StateWriter;
 
 use consensus::Consensus;
 use consensus::transport::WireTransport;
 use membership::generation::GenerationPublisher;
-use membership::moved_members;
+use membership::place::Place;
+use membership::{moved_members, waiting};
 use raft::timing::Timing;
 use service::MetastoreService;
 use storage::identity::LocalMember;
-use storage::{Storage, directory};
+use storage::{Bootstrap, Storage, directory};
+
+/// The most members. Each one costs the leader network bandwidth.
+pub const MEMBERS_MAX: usize = 9;
 
 /// How long a stop waits for the consensus to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -157,7 +163,7 @@ pub struct Config {
     /// Required if `listen` is a wildcard address (`0.0.0.0`).
     pub advertise: Option<String>,
     /// The addresses of members whose cluster a new member joins. If this is empty, a new member
-    /// bootstraps a new cluster. A member that has been a voter uses the addresses only to find
+    /// waits for [`found_cluster`]. A member that has been a voter uses the addresses only to find
     /// members that have moved: a removed member does not rejoin.
     pub join: Vec<String>,
     /// The certificate, which must have the role `metastore`.
@@ -205,7 +211,7 @@ impl MetastoreServer {
     }
 
     /// Opens the directory, starts Raft and the background tasks, serves requests, and joins the cluster if needed.
-    async fn start_member(config: Config, options: Options) -> Result<Self, Error> {
+    async fn start_member(mut config: Config, options: Options) -> Result<Self, Error> {
         let advertised = config.advertise.as_slice();
         check_listen_address(&config.net, &config.listen, advertised).await?;
         if let Some(warning) = loopback_warning(&config.net, &config.listen, advertised).await {
@@ -219,7 +225,12 @@ impl MetastoreServer {
             Ok::<_, Error>((directory::has_member(&*disk)?, disk))
         };
         let (has_member, disk) = executor.run(open_directory).await?;
-        let bootstrap = membership::bootstrap(&config, has_member).await?;
+        // The value has no effect on a directory that has a member.
+        let bootstrap = if has_member {
+            Bootstrap::NewCluster
+        } else {
+            waiting::wait_for_cluster(&mut config).await?
+        };
         let mut storage = executor.run(move || Storage::open(disk, executor, bootstrap)).await?;
         storage.log_limits = config.log_limits;
         storage.timing = options.round_trip.map(Timing::new).unwrap_or_default();
@@ -237,7 +248,8 @@ impl MetastoreServer {
         let address = endpoint.local_addr();
         let advertised = config.advertise.unwrap_or_else(|| address.to_string());
         let certificate = Some(config.identity.clone());
-        let local = LocalMember { identity, address: advertised, certificate };
+        let local =
+            LocalMember { identity, address: advertised, process: Uuid::new_v4(), certificate };
 
         let transport = Arc::new(WireTransport::new(endpoint.clone()));
         let (mut service, consensus) =
@@ -255,13 +267,13 @@ impl MetastoreServer {
         tasks.spawn(consensus.clone().hand_over_while_unfit(config.identity));
         tasks.spawn(service.clone().probe_disk());
         tasks.spawn(service.clone().publish_metrics());
-        let hints = config.join.clone();
-        tasks.spawn(membership::announce(
-            local.clone(),
-            endpoint.clone(),
-            consensus.clone(),
-            hints,
-        ));
+        let place = Place {
+            local: local.clone(),
+            endpoint: endpoint.clone(),
+            consensus: consensus.clone(),
+            hints: config.join.clone(),
+        };
+        tasks.spawn(membership::announce(place.clone()));
         // A member that has been a voter does not join again. It uses the addresses to find members that have moved.
         if !storage.must_join() && !config.join.is_empty() {
             let addresses = config.join.clone();
@@ -277,8 +289,9 @@ impl MetastoreServer {
         // Joining has no deadline, so a failure of Raft must end the wait.
         tokio::select! {
             joined = membership::join(&local, &endpoint, &storage, config.join) => joined?,
-            why = consensus.failed() => return Err(Error::Ended(why)),
+            error = consensus.failed() => return Err(error),
         }
+        tasks.spawn(place.watch());
         Ok(Self { local, endpoint, address, storage, consensus, tasks, backups })
     }
 
@@ -308,10 +321,10 @@ impl MetastoreServer {
         *self.backups.lock() = state;
     }
 
-    /// Waits until this member fails, and returns the reason: see [`Error::Ended`]. The process
+    /// Waits until this member fails, and returns the reason. The process
     /// should then exit.
     pub fn failed(&self) -> BoxFuture<'_, Error> {
-        self.consensus.failed().map(Error::Ended).boxed()
+        self.consensus.failed().boxed()
     }
 
     /// Shuts the member down gracefully: transfers leadership, and closes all connections and

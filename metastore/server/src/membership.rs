@@ -3,6 +3,9 @@
 //! A member's identity is stored in its directory, and the others verify it on every connection. A
 //! member that has lost its directory therefore returns with a new identity, and cannot vote twice.
 //!
+//! An empty directory may be an unmounted disk. So an empty member [waits](waiting) for an operator's word before it
+//! founds a cluster or takes another member's address.
+//!
 //! Membership changes themselves are part of the [consensus](crate::consensus).
 
 use std::time::Duration;
@@ -10,31 +13,23 @@ use std::time::Duration;
 use inkfast_metastore::{DEFAULT_TIMEOUT, Error as MetastoreError, RemoteMetastore};
 use inkfast_wire::{Backoff, Endpoint};
 
-use crate::consensus::Consensus;
+use crate::Error;
+use crate::storage::Storage;
 use crate::storage::directory::LOG;
 use crate::storage::identity::LocalMember;
-use crate::storage::{Bootstrap, Storage};
-use crate::{Config, Error};
+
+use place::Place;
 
 pub(crate) mod founding;
 pub(crate) mod generation;
 pub(crate) mod moved_members;
-mod waiting;
+pub(crate) mod place;
+pub(crate) mod waiting;
 
 /// The backoff between attempts to announce a new address.
 const ANNOUNCE_BACKOFF: Backoff = Backoff::from_millis(250, 500);
 /// How long one of these attempts may take.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Decides which member to create in an empty directory. One with addresses to join waits for a
-/// cluster. If the directory already `has_member`, none is created, and the result has no effect.
-pub(crate) async fn bootstrap(config: &Config, has_member: bool) -> Result<Bootstrap, Error> {
-    if has_member || config.join.is_empty() {
-        return Ok(Bootstrap::NewCluster);
-    }
-
-    waiting::wait_for_cluster(config).await
-}
 
 /// Joins the cluster of the members at these addresses, unless this member was a voter before or
 /// there are no addresses. Returns when it is a voter.
@@ -67,34 +62,27 @@ pub(crate) async fn join(
     storage.log.note_joined().await.map_err(|error| Error::file(LOG, error))
 }
 
-/// Announces the address of this member to the cluster if the cluster has another one. The others may be at
-/// the addresses in `hints` as well.
+/// Announces the address of this member to the cluster if the cluster has another one, unless the member still runs
+/// there.
 ///
 /// Retries until it succeeds or is rejected: without the new address, the others cannot reach this
 /// member.
-pub(crate) async fn announce(
-    local: LocalMember,
-    endpoint: Endpoint,
-    consensus: Consensus,
-    hints: Vec<String>,
-) {
+pub(crate) async fn announce(place: Place) {
+    let Place { local, consensus, .. } = &place;
     let id = local.identity.id;
     let mut backoff = ANNOUNCE_BACKOFF;
     loop {
-        let (this_member, others): (Vec<_>, Vec<_>) =
-            consensus.status().members.into_iter().partition(|member| member.id == id);
         // There is also nothing to announce if the membership does not list this member.
-        if this_member.iter().all(|listed| listed.address == local.address) {
+        let listed = consensus.status().members.into_iter().find(|member| member.id == id);
+        let Some(listed) = listed.filter(|listed| listed.address != local.address) else { return };
+        if place.yield_to_original(&listed.address).await {
             return;
         }
 
         let announced = if consensus.leading_term().is_some() {
             consensus.move_member(id, &local.address).await
         } else {
-            let mut addresses: Vec<_> = others.into_iter().map(|member| member.address).collect();
-            addresses.extend_from_slice(&hints);
-            let members = RemoteMetastore::new(&endpoint, addresses, ANNOUNCE_TIMEOUT);
-            members.move_member(id, &local.address).await
+            place.other_members(ANNOUNCE_TIMEOUT).move_member(id, &local.address).await
         };
 
         match announced {

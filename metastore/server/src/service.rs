@@ -249,6 +249,7 @@ impl MetastoreService {
             free_bytes: space.map(|space| space.free_bytes),
             backup_failure: backups.failure,
             backup_at_ms: backups.newest_at_ms,
+            process: Some(self.local.process),
         }
     }
 

@@ -118,7 +118,7 @@ impl Storage {
 ///
 /// The file gets its name when it is complete. So an existing log is never replaced, however damaged
 /// it looks.
-fn create_member(disk: &dyn Disk, bootstrap: Bootstrap) -> Result<(), Error> {
+pub(crate) fn create_member(disk: &dyn Disk, bootstrap: Bootstrap) -> Result<(), Error> {
     if disk.exists(LOG).map_err(|error| Error::file(LOG, error))? {
         return Ok(());
     }

@@ -1,9 +1,11 @@
 """The daemons of a cluster on loopback, and the `inkfast` command of its admin."""
 
+import asyncio
 import json
 import re
 import signal
-from collections.abc import Mapping
+import socket
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, BinaryIO, Literal
@@ -72,9 +74,10 @@ class Cluster:
     def config(self, identity: str) -> Path:
         return self.home / f"{identity}.toml"
 
-    def write_config(self, identity: str, certs: Path) -> None:
-        """Writes the configuration of a client, or that of the admin. The members must have their ports."""
-        settings: dict[str, object] = {"metastore": [member.address for member in self.members], "certs": str(certs)}
+    def write_config(self, identity: str, certs: Path, members: Sequence[Daemon] = ()) -> None:
+        """Writes the configuration of a client or the admin, by default with all members. They must have ports."""
+        addresses = [member.address for member in members or self.members]
+        settings: dict[str, object] = {"metastore": addresses, "certs": str(certs)}
         if identity != "admin":
             settings["identity"] = identity
         # JSON's strings and arrays are valid TOML.
@@ -90,14 +93,21 @@ class Cluster:
         return daemon
 
     async def bootstrap(self) -> None:
-        """Creates the metastore on the first member, and lets the other members join in turn."""
-        await self.start(self.members[0], joins=False)
-        for member in self.members[1:]:
+        """Creates an open cluster on the first member, and lets the other members join in turn."""
+        first, *others = self.members
+        if not first.port:
+            with socket.socket(type=socket.SOCK_DGRAM) as probe:
+                probe.bind((first.host, 0))
+                first.port = probe.getsockname()[1]
+        self.write_config("admin", self.certs, [first])
+        await asyncio.gather(self.start(first, "--join", first.address, joins=False), self.run("metastore", "init"))
+        await self.run("access", "open")
+        for member in others:
             await self.start(member)
         self.write_config("admin", self.certs)
 
     async def start(self, daemon: Daemon, *options: object, joins: bool = True) -> None:
-        """Returns when the daemon is ready. An empty member creates a new metastore unless it `joins`."""
+        """Returns when the daemon is ready. A member that `joins` gets the addresses of the others."""
         command: list[object] = [self.installed, "start", daemon.kind, "--dir", daemon.directory]
         command += ["--certs", daemon.certs, "--listen", f"{daemon.host}:{daemon.port}"]
         if daemon.host_name:

@@ -57,7 +57,8 @@ class ScaleCluster(Cluster):
             await self.run("certs", "create", "--dir", self.certs)
         members = [self.add("metastore") for _ in range(MEMBERS)]
         self.write_config("admin", self.certs)
-        await self.start_at_once(*members)
+        founding = [] if members[0].directory.exists() else [self.run("metastore", "init")]
+        await asyncio.gather(self.start_at_once(*members), *founding)
         existing_count = len(list(self.home.glob("b[0-9]*")))
         await self.add_bookies(max(bookie_count, existing_count))
         await self.run("access", "close", "--force")
@@ -85,7 +86,7 @@ class ScaleCluster(Cluster):
             options = ["--rack", daemon.rack, "--http", daemon.address]
             if daemon.kind == "bookie" and not daemon.directory.exists():
                 options.append("--new-bookie")
-            starts.append(self.start(daemon, *options, joins=daemon is not self.members[0]))
+            starts.append(self.start(daemon, *options))
         await asyncio.gather(*starts)
         for daemon in daemons:
             await wait_until(f"the start of {daemon.name}", partial(asyncio.to_thread, passes_readiness_probe, daemon))

@@ -1,6 +1,7 @@
 //! `inkfast archive restore --replace`.
 
 use std::fs;
+use std::path::PathBuf;
 
 use serde_json::Value;
 
@@ -131,7 +132,7 @@ fn a_sealed_log_stays_sealed_and_a_restored_one_is_sealed_with_its_gap() {
 }
 
 /// Returns a cluster in which the replacement of a log by its records 0..250 was killed after the swap.
-fn with_killed_replacement() -> Cluster {
+fn with_killed_replacement() -> (Cluster, Vec<PathBuf>) {
     let (cluster, objects) = archived();
     run(&cluster, "log trim orders --before 200 --force").expect_success();
     let stuck = Stuck::new(&objects[1]);
@@ -145,12 +146,12 @@ fn with_killed_replacement() -> Cluster {
     });
     killed.kill();
     stuck.repair();
-    cluster
+    (cluster, objects)
 }
 
 #[test]
 fn only_an_admin_deletes_an_unfinished_replacement() {
-    let cluster = with_killed_replacement();
+    let (cluster, _) = with_killed_replacement();
     let admin_key = cluster.home().join("certs/admin.key");
     let key = fs::read(&admin_key).unwrap();
     fs::remove_file(&admin_key).unwrap();
@@ -162,16 +163,46 @@ fn only_an_admin_deletes_an_unfinished_replacement() {
 
 #[test]
 fn a_killed_replacement_is_finished_by_repeating_it() {
-    let cluster = with_killed_replacement();
+    let (cluster, _) = with_killed_replacement();
     assert_fails(&cluster, "log write orders", "is being restored");
 
-    for all in ["", " --all", " --from 0 --before 250"] {
+    for all in ["", " --all --no-settings", " --from 0 --before 250"] {
         let outcome = run(&cluster, &format!("archive restore ./bucket orders{all}"));
         assert!(outcome.expect_failure(1).contains("--replace --from 0 --before 250"), "{all}");
     }
     assert_eq!(replace(&cluster, "--before 250 --yes")[..2], [0, 250]);
     assert_prints(&cluster, "log read orders --to 249", 0..250);
     assert!(append(&cluster, "orders", 1) > 250 + GAP);
+}
+
+#[test]
+fn a_replacement_ends_although_objects_have_expired() {
+    // The log has got the first of the three objects.
+    for (expired, kept) in [(1, 0..250), (2, 200..250), (3, 250..250)] {
+        let (cluster, objects) = with_killed_replacement();
+        objects[..expired].iter().for_each(|object| fs::remove_file(object).unwrap());
+        let finish = format!("{REPLACE} --before 250 --yes");
+        if kept.is_empty() {
+            assert_fails(&cluster, &finish, "--replace --from 250");
+            run(&cluster, &format!("{REPLACE} --from 250 --yes")).expect_success();
+        } else {
+            run(&cluster, &finish).expect_success();
+            assert_prints(&cluster, "log read orders --to 249", kept.clone());
+        }
+        assert_eq!(json(&cluster, "log show orders")["first"], kept.start);
+        assert!(append(&cluster, "orders", 1) > 250 + GAP);
+    }
+}
+
+#[test]
+fn an_epoch_must_exist_and_rewinds_no_cursor_in_its_own_history() {
+    let (cluster, _) = archived();
+    run(&cluster, "log cursors orders --set billing 250").expect_success();
+    run(&cluster, "log trim orders --before 200 --force").expect_success();
+    assert_fails(&cluster, &format!("{REPLACE} --epoch 999 --yes"), "with the epoch 999");
+    let epoch = json(&cluster, "log show orders")["epoch"].clone();
+    assert_eq!(replace(&cluster, &format!("--epoch {epoch} --yes"))[..2], [0, 300]);
+    assert_eq!(cursor(&cluster, "billing"), 250);
 }
 
 #[test]

@@ -86,7 +86,8 @@ fn a_killed_restore_does_not_pass_for_whole_and_is_continued() {
     assert_eq!(json(&cluster, "archive restore ./bucket orders --as copy")["records"], 300);
     assert!(status().starts_with("cluster   "), "{}", status());
     assert_prints(&cluster, "log read copy --to 299", 0..300);
-    assert_eq!(append(&cluster, "copy", 1), 301 + GAP);
+    // The first attempt has noted its gap in the archive, and the second cannot know that nobody has used it.
+    assert_eq!(append(&cluster, "copy", 1), 301 + 2 * GAP);
 }
 
 #[test]
@@ -209,7 +210,9 @@ fn repeated_restores_reuse_no_position_and_keep_their_gaps() {
     succeed("archive init ./bucket");
     append(&cluster, "orders", 3);
     succeed("metastore backup saved.backup");
-    restore("--all --settings saved.backup");
+    succeed("log delete orders --yes");
+    let unarchived = "archive restore ./bucket orders --all --settings saved.backup";
+    assert_fails(&cluster, unarchived, "restored as empty");
     assert_eq!(append(&cluster, "orders", 1), GAP + 1);
     archive();
 
@@ -363,12 +366,13 @@ fn one_command_restores_a_lost_cluster_with_its_settings() {
     }
     drop(lost);
     let restore = "archive restore ./bucket --all --settings saved.backup";
-    let rows = |line: &str| {
+    let rows_of = |report: Value| {
         let row = |it: &Value| {
             json!([it["log"], it["state"], it["first"], it["next"], it["until_ms"].is_u64()])
         };
-        Value::from_iter(json(&cluster, line)["logs"].as_array().unwrap().iter().map(row))
+        Value::from_iter(report["logs"].as_array().unwrap().iter().map(row))
     };
+    let rows = |line: &str| rows_of(json(&cluster, line));
     assert_eq!(
         rows(&format!("{restore} --dry-run ord*")),
         json!([["orders", "planned", 100, 310, true]])
@@ -386,9 +390,9 @@ fn one_command_restores_a_lost_cluster_with_its_settings() {
     run(&cluster, "access grant * public --read").expect_success();
     run(&cluster, "archive restore ./bucket --all sealed --no-settings").expect_success();
     assert_notes(&cluster, &format!("{restore} sealed"), "lacks some settings of the backup");
-    run(&cluster, "log delete sealed --yes").expect_success();
     append(&cluster, "late", 1);
     run(&cluster, "archive copy ./bucket late").expect_success();
+    run(&cluster, "log delete sealed --yes").expect_success();
     assert_fails(&cluster, &format!("{restore} late"), "a writer has started too early");
     run(&cluster, "log delete late --yes").expect_success();
     let expected = json!([
@@ -400,7 +404,9 @@ fn one_command_restores_a_lost_cluster_with_its_settings() {
         ["sealed", "restored", 0, 5, true],
         ["unarchived", "restored", 0, 0, false],
     ]);
-    assert_eq!(rows(restore), expected);
+    let restored = run(&cluster, &format!("{restore} -o json"));
+    assert_eq!(rows_of(serde_json::from_slice(&restored.stdout).unwrap()), expected);
+    assert!(restored.expect_failure(1).contains("unarchived is restored as empty"));
 
     assert_prints(&cluster, "log read orders --from 0 --to 309 --archive ./bucket", 0..310);
     let cursors = json(&cluster, "log cursors orders");

@@ -35,7 +35,7 @@ follow disaster-recovery.md "Two of three machines" 1
 follow_with "'n1 n2 n3'" n1 disaster-recovery.md "The metastore" 2
 for machine in n2 n3; do
     boot_machine $machine
-    follow_with n=n3 n=$machine disaster-recovery.md "A machine"
+    follow_with n=n3 n=$machine disaster-recovery.md "A machine" 2
 done
 inkfast status --wait 10m --ignore-warnings
 expect_records_and_gap

@@ -22,7 +22,7 @@ inkfast access grant shop 'rolled-*' --write
 
 follow containers.md "Update the pods"
 expect_progress
-follow containers.md "Replace a volume"
+follow containers.md "Replace a volume" 1
 
 step "kill a bookie, and keep its volume"
 destroy_host inkfast-bookie-3
@@ -40,6 +40,7 @@ for node in 0 1 2; do
         discard_volume "$pod"
     done
     recreate_pods "${lost[@]}"
+    follow_with metastore-0 metastore-$node containers.md "Replace a volume" 2
     await_ready "${lost[@]}"
 done
 verify_writers

@@ -34,7 +34,7 @@ expect_progress
 [ "$stop_signal" = KILL ] || { inkfast can-stop n3 --wait 10m && ssh n3 systemctl stop inkfast-metastore inkfast-bookie; }
 destroy_host n3
 boot_machine n3
-follow disaster-recovery.md "A machine"
+for number in 1 2; do follow disaster-recovery.md "A machine" $number; done
 inkfast status --wait 10m --ignore-warnings
 expect_progress
 

@@ -17,7 +17,8 @@ for _ in 1 ${INKFAST_LONG:+2 3 4 5}; do
         destroy_host $machine
         step "wiped $machine"
         boot_machine $machine
-        commands=$(block disaster-recovery.md "A machine")
+        follow_with n3 $machine disaster-recovery.md "A machine" 1
+        commands=$(block disaster-recovery.md "A machine" 2)
         commands=${commands/n=n3/n=$machine}
         eval "${commands/--now/--now --no-block}"
     done

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::cli::{Cli, write_config};
-use super::daemon::{Daemon, StartingDaemon, create_certs};
+use super::daemon::{Daemon, StartingDaemon, create_certs, create_founder};
 
 /// The replication of most ledgers: every bookie of the ensemble has every entry.
 pub(crate) const UNSTRIPED: &[&str] =
@@ -62,6 +62,7 @@ impl Cluster {
     fn start_with(bookie_flags: &[&str], racks: &[Option<&str>]) -> Self {
         let home = TempDir::new().unwrap();
         create_certs(home.path(), "certs");
+        create_founder(&home.path().join("metastore"));
         let metastore =
             Daemon::spawn(home.path(), &["metastore", "--dir", "metastore", "--certs", "certs"])
                 .wait_ready();

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::process::{Process, Signal};
+use super::process::{Outcome, Process, Signal};
 
 /// A server that can be killed and started again at its address.
 pub(crate) struct Daemon {
@@ -108,6 +108,11 @@ impl StartingDaemon {
         self.process.log()
     }
 
+    /// Waits until the process exits instead.
+    pub(crate) fn wait(self) -> Outcome {
+        self.process.wait()
+    }
+
     /// Waits for the line `ready metastore ADDRESS` or `ready bookie ADDRESS ID`.
     pub(crate) fn wait_ready(mut self) -> Daemon {
         let line = self.process.wait_for_line("ready");
@@ -131,6 +136,11 @@ pub(crate) fn reserve_address() -> (SocketAddr, UdpSocket) {
 /// Starts `inkfast start ARGS --listen ADDRESS` without waiting until it is ready.
 pub(crate) fn run_server(home: &Path, args: &[&str], listen: &str) -> Process {
     Process::start(home, None, &[&["start"], args, &["--listen", listen]].concat())
+}
+
+/// Creates the first member of an open cluster, which takes less time than `metastore init` does.
+pub(crate) fn create_founder(dir: &Path) {
+    inkfast_metastore_server::create_founder(&inkfast_disk::Disks::Os, dir).unwrap();
 }
 
 /// Creates the certificates of a cluster in a new directory below `home`.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::cli::{Cli, write_config};
-use super::daemon::{Daemon, StartingDaemon, create_certs, reserve_address};
+use super::daemon::{Daemon, StartingDaemon, create_certs, create_founder, reserve_address};
 use super::library::Library;
 use super::metastore_status::MetastoreStatus;
 use super::process::{Outcome, Process, Signal};
@@ -49,7 +49,7 @@ impl MetastoreCluster {
         create_certs(home.path(), "certs");
         let member = |index| Member::new(home.path(), index);
         let mut members: Vec<_> = (0..members).map(member).collect();
-        members[0].start(&[]);
+        members[0].found();
         let addresses: Vec<_> = members.iter().map(|member| member.address).collect();
         let config = write_config(home.path(), "client.toml", &addresses, "certs");
         let cli = Cli::new(home.path(), config);
@@ -72,6 +72,13 @@ impl MetastoreCluster {
     pub(crate) fn join(&mut self, member: usize) {
         let running: Vec<_> = self.running().map(|member| self.members[member].address).collect();
         self.members[member].start(&running);
+    }
+
+    /// Removes a member that is down, and starts a new one at its address.
+    pub(crate) fn replace(&mut self, member: usize) {
+        self.leader();
+        self.metastore_command("remove-member", member).expect_success();
+        self.join(member);
     }
 
     /// Returns the directory with the data and the logs of all processes.
@@ -185,8 +192,13 @@ impl Member {
         dir.clone_into(&mut self.dir);
     }
 
-    /// Starts the member and waits until it is ready. Without addresses to join, it founds a
-    /// metastore.
+    /// Starts the member as the first one of a new cluster.
+    pub(crate) fn found(&mut self) {
+        create_founder(&self.dir());
+        self.start(&[]);
+    }
+
+    /// Starts the member and waits until it is ready.
     pub(crate) fn start(&mut self, join: &[SocketAddr]) {
         self.spawn(join);
         self.wait_ready();

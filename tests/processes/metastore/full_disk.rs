@@ -3,12 +3,13 @@
 use inkfast_metastore::{Transaction, VALUE_BYTES_MAX};
 use tempfile::TempDir;
 
-use crate::harness::{Library, Process, create_certs};
+use crate::harness::{Library, Process, create_certs, create_founder};
 
 #[test]
 fn a_member_with_a_full_disk_exits_with_an_error() {
     let home = TempDir::new().unwrap();
     create_certs(home.path(), "certs");
+    create_founder(&home.path().join("m"));
     let args = ["start", "metastore", "--dir", "m", "--certs", "certs", "--listen", "127.0.0.1:0"];
     let mut member = Process::start_with_small_files(home.path(), &args);
     let line = member.wait_for_line("ready metastore ");

@@ -87,7 +87,7 @@ fn a_member_of_another_cluster_is_not_added() {
     let cluster = MetastoreCluster::start(3, 3);
     // The first has certificates of the same authority and differs only in the id of its cluster.
     let mut other = Member::new(cluster.home(), 9);
-    other.start(&[]);
+    other.found();
     create_certs(cluster.home(), "other-certs");
     let args = ["metastore", "--dir", "foreign", "--certs", "other-certs"];
     let mut foreign = run_server(cluster.home(), &args, "127.0.0.1:0");

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use inkfast_metastore::Transaction;
 
 use crate::harness::{
-    Counters, LedgerCreations, LedgerLoad, MetastoreCluster, MetastoreStatus, Process, UNSTRIPED,
-    assert_ledgers_exist, lines, wait_until,
+    Counters, LedgerCreations, LedgerLoad, Member, MetastoreCluster, MetastoreStatus, Process,
+    UNSTRIPED, assert_ledgers_exist, lines, wait_until,
 };
 use crate::restarts::copy_dir;
 
@@ -23,8 +23,8 @@ fn a_wiped_member_has_no_vote() {
     cluster.members[wiped].kill();
     fs::remove_dir_all(cluster.members[wiped].dir()).unwrap();
 
-    // Started without --join, it founds a cluster of its own, which the others reject.
-    cluster.members[wiped].start(&[]);
+    // It founds a cluster of its own, which the others reject.
+    cluster.members[wiped].found();
     let own = MetastoreStatus::ask(&cluster.cli_of(&[wiped])).expect("the member is reachable");
     assert!(own.cluster != ours.cluster && own.members.len() == 1, "{own:?}");
     assert_ne!(own.members[0].id, id);
@@ -52,7 +52,7 @@ fn a_founder_that_lost_its_disk_does_not_replace_its_cluster() {
     let ledger = cluster.cli.write(&[], lines(0..10));
     cluster.members[0].kill();
     fs::remove_dir_all(cluster.members[0].dir()).unwrap();
-    cluster.members[0].start(&[]);
+    cluster.members[0].found();
 
     // Clients ask the first member first. On a busy machine, the others may answer too late for one of them.
     wait_until("clients find the old cluster", || {
@@ -65,8 +65,55 @@ fn a_founder_that_lost_its_disk_does_not_replace_its_cluster() {
 
     cluster.members[0].kill();
     fs::remove_dir_all(cluster.members[0].dir()).unwrap();
-    cluster.join(0);
+    cluster.replace(0);
     assert!(cluster.cli.read(&ledger) == lines(0..10), "the content differs");
+}
+
+#[test]
+fn a_member_without_its_disk_keeps_its_place_until_it_is_removed() {
+    let mut cluster = MetastoreCluster::start(3, 0);
+    let (addresses, member) = (cluster.addresses(), cluster.followers()[0]);
+    let id_in = |status: MetastoreStatus| status.at(addresses[member]).id.clone();
+    let original = id_in(cluster.wait_all_healthy());
+    let disk = format!("metastore-{member}");
+    let restart_on = |cluster: &mut MetastoreCluster, dir: &str, join| {
+        cluster.members[member].kill();
+        cluster.members[member].use_dir(dir);
+        cluster.members[member].spawn(join);
+    };
+
+    for (join, advice) in [(&[][..], "metastore init"), (&addresses, "mount its disk")] {
+        restart_on(&mut cluster, "mount-point", join);
+        cluster.members[member].process().wait_for_log(advice);
+    }
+    restart_on(&mut cluster, &disk, &addresses);
+    assert_eq!(id_in(cluster.wait_all_healthy()), original);
+
+    restart_on(&mut cluster, "mount-point", &addresses);
+    cluster.members[member].process().wait_for_log(&format!("remove-member {original}"));
+    cluster.cli.run(&["metastore", "remove-member", &original]).expect_success();
+    cluster.members[member].wait_ready();
+    assert_ne!(id_in(cluster.wait_all_healthy()), original);
+
+    restart_on(&mut cluster, &disk, &addresses);
+    assert!(cluster.members[member].wait().expect_failure(2).contains("was removed"));
+}
+
+#[test]
+fn a_copy_of_a_running_member_stays_refused() {
+    let mut cluster = MetastoreCluster::start(3, 0);
+    let original = cluster.followers()[0];
+    cluster.members[original].kill();
+    let mut copy = Member::new(cluster.home(), 9);
+    copy_dir(&cluster.members[original].dir(), &copy.dir());
+    cluster.members[original].restart();
+
+    copy.spawn(&cluster.addresses());
+    assert!(copy.wait().expect_failure(2).contains("copy"));
+    cluster.wait_all_healthy();
+    cluster.members[original].kill();
+    copy.respawn();
+    assert!(copy.wait().expect_failure(2).contains("copy"));
 }
 
 #[test]
@@ -81,7 +128,7 @@ fn a_wiped_member_replaces_the_one_at_its_address() {
         let old = cluster.wait_all_healthy().at(address).id.clone();
         cluster.members[wiped].kill();
         fs::remove_dir_all(cluster.members[wiped].dir()).unwrap();
-        cluster.join(wiped);
+        cluster.replace(wiped);
         let after = cluster.wait_all_healthy();
         assert_eq!(after.members.len(), 3, "{after:?}");
         assert_ne!(after.at(address).id, old);
@@ -124,6 +171,6 @@ fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
     let backup = ["metastore", "backup", "saved", "--dir", &dir];
     Process::start(cluster.home(), None, &backup).wait().expect_success();
     fs::remove_dir_all(cluster.members[survivor].dir()).unwrap();
-    cluster.join(survivor);
+    cluster.replace(survivor);
     cluster.wait_all_healthy();
 }

@@ -83,9 +83,9 @@ impl Cluster {
         self.nodes[bookie].is_serving = Arc::default();
     }
 
-    /// Gives a bookie `--rolled-back`, from its next start on.
+    /// Gives a bookie `--rolled-back`, until it has started with that.
     pub(crate) fn declare_rollback(&mut self, bookie: usize) {
-        self.nodes[bookie].is_rolled_back = true;
+        self.nodes[bookie].rollback_declared_at = Some(self.nodes[bookie].starts);
     }
 
     /// Gives a bookie a rack and a group, from its next start on.

@@ -1,5 +1,6 @@
 //! The disks of a running bookie are copied, as by the snapshot of a volume, and a second process starts with
-//! the copies on another machine. At the end, one of the two ends for good.
+//! the copies on another machine. At the end, one of the two ends for good. If the other one was refused, the operator
+//! declares a rollback.
 
 use fastrand::Rng;
 use inkfast_disk::Unsynced;
@@ -67,6 +68,9 @@ impl Fault for CopiedDisks {
         match self.end {
             End::CopyKilled | End::OriginalKilled => cluster.kill(self.spare, None),
             End::OriginalStopped => cluster.stop(self.spare),
+        }
+        if !(cluster.is_running(self.bookie) && cluster.is_serving(self.bookie)) {
+            cluster.declare_rollback(self.bookie);
         }
     }
 

@@ -1,6 +1,5 @@
 //! A disk fails to sync once, and forgets what was not synced. Or a single file cannot be synced for a
-//! while. A bookie must then resume without a restart, unless its machine loses power at the end, or the error
-//! may have met its start.
+//! while. A bookie must then resume without a restart, unless its machine loses power at the end.
 
 use fastrand::Rng;
 use inkfast_disk::Disk;
@@ -15,8 +14,6 @@ pub(super) struct SyncError {
     /// The number of the file that cannot be synced.
     file: Option<usize>,
     is_restarted: bool,
-    /// The number of the bookie's start, if it was serving when the fault began.
-    serving_start: Option<u64>,
 }
 
 impl SyncError {
@@ -26,23 +23,12 @@ impl SyncError {
         // A member exits after a failed sync, and relies on its supervisor.
         let is_restarted = !shape.bookies().contains(&server) || random.clone().u8(..4) == 0;
         let dir = random.usize(shape.dirs(server));
-        Self { server, dir, file, is_restarted, serving_start: None }
-    }
-
-    fn latest_start(&self, cluster: &Cluster) -> u64 {
-        cluster.processes()[self.server].0
-    }
-
-    /// A bookie that cannot open one of several directories runs without it until it is restarted.
-    fn may_lack_directory(&self, cluster: &Cluster) -> bool {
-        cluster.shape.dirs(self.server).len() > 1
-            && self.serving_start != Some(self.latest_start(cluster))
+        Self { server, dir, file, is_restarted }
     }
 }
 
 impl Fault for SyncError {
     fn begin(&mut self, cluster: &mut Cluster) {
-        self.serving_start = cluster.is_serving(self.server).then(|| self.latest_start(cluster));
         let disk = cluster.disk(self.server, self.dir);
         match self.file {
             None => disk.fail_next_sync(),
@@ -63,8 +49,6 @@ impl Fault for SyncError {
         }
         if self.is_restarted {
             cluster.kill(self.server, Some(self.dir as u64));
-        } else if self.may_lack_directory(cluster) {
-            cluster.kill(self.server, None);
         }
         // A disk that was not used meanwhile must not fail later.
         cluster.disk(self.server, self.dir).cancel_sync_failure();

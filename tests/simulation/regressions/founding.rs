@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
+use crate::workloads::metastore::operate::insist_on_removal;
 
 const MEMBERS: usize = 3;
 
@@ -69,6 +70,12 @@ fn a_member_with_a_lost_disk_founds_no_second_cluster() {
         assert!(refusal.contains("no cluster was created"), "{refusal}");
 
         (1..MEMBERS).for_each(|member| scenario.cluster.start(member));
+        let refusal = init(&mut scenario).unwrap_err().to_string();
+        assert!(refusal.contains("has not joined"), "{refusal}");
+
+        let address = scenario.cluster.address(0);
+        let removal = scenario.cluster.operate(|store| insist_on_removal(store, address));
+        scenario.finish(removal);
         assert_eq!(init(&mut scenario).unwrap(), Founded { is_new: false, ..founded });
     });
 }

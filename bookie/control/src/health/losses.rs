@@ -1,4 +1,4 @@
-//! Finds the closed ledgers that may have permanently lost entries, so that only an admin can help.
+//! Finds the ledgers that may have permanently lost entries, so that only an admin can help.
 //!
 //! A loss is *proven* if each bookie of some entry has reported that it lacks the entry, or is decommissioned. Only then
 //! does a finding advise to accept the loss. A mark, an unfinished comparison, a timeout and an outage prove nothing.
@@ -13,16 +13,16 @@ use inkfast_text::shell::CommandLine;
 
 use super::code::Code;
 use super::finding::Finding;
-use crate::audit::ReportedLedger;
+use crate::audit::{ReportedLedger, confirmed_fragments};
 use crate::bookies::Bookies;
 use crate::logs::Logs;
 use crate::text::{NAMED_MAX, Sample, counted};
 
-/// The closed ledgers with an entry whose replicas are all suspect.
+/// The ledgers with a confirmed entry whose replicas are all suspect.
 #[derive(Default)]
 pub(crate) struct Losses {
     proven: BTreeMap<LedgerId, Loss>,
-    /// The other ledgers, each with its log.
+    /// The other closed ledgers, each with its log.
     undecided: BTreeMap<LedgerId, Option<String>>,
     /// The names of the bookies whose replicas of the undecided ledgers may yet turn out to be complete.
     awaited: BTreeSet<String>,
@@ -42,20 +42,23 @@ impl Losses {
         self.proven.keys().copied()
     }
 
+    /// Returns the entries of a ledger among which some are lost for certain.
+    pub(crate) fn entries(&self, ledger: LedgerId) -> Option<RangeInclusive<u64>> {
+        self.proven.get(&ledger).map(|loss| loss.entries.clone())
+    }
+
     pub(crate) fn contains(&self, ledger: LedgerId) -> bool {
         self.proven.contains_key(&ledger) || self.undecided.contains_key(&ledger)
     }
 }
 
-/// Decides which of the closed ledgers that an audit has found at risk have a proven loss.
+/// Decides which of the ledgers that an audit has found at risk have a proven loss.
 pub(crate) fn find(ledgers: &[ReportedLedger], bookies: &Bookies) -> Losses {
     let mut losses = Losses::default();
     for reported in ledgers {
         let ledger = &reported.metadata;
-        assert!(ledger.entry_count().is_some(), "the ledger is not closed");
-
         let mut affected = Vec::new();
-        for (fragment, last) in ledger.fixed_fragments() {
+        for (fragment, last) in confirmed_fragments(ledger, reported.confirmed_end) {
             if let Some(last) = last
                 && has_proven_loss(reported, bookies, fragment, last)
             {
@@ -72,6 +75,10 @@ pub(crate) fn find(ledgers: &[ReportedLedger], bookies: &Bookies) -> Losses {
             continue;
         }
 
+        // An open ledger without a proven loss is reported as incomplete.
+        if ledger.entry_count().is_none() {
+            continue;
+        }
         losses.undecided.insert(ledger.ledger, ledger.log.clone());
         for bookie in ledger.bookies().into_iter().filter_map(|id| bookies.get(id)) {
             if !bookie.is_suspect(ledger.ledger) || bookie.is_decommissioned {
@@ -215,7 +222,8 @@ fn of_proven(losses: &BTreeMap<LedgerId, Loss>, logs: &Logs) -> Vec<Finding> {
 
     if losses.len() > NAMED_MAX {
         let text = format!(
-            "there is no complete replica of {} either: see `inkfast ledger list --state under-replicated`",
+            "there is no complete replica of {} either: `inkfast ledger list --state lost` shows all, and \
+             `inkfast ledger recover --lost --accept-loss` gives their entries up",
             counted(losses.len() - NAMED_MAX, "other ledger")
         );
         findings.push(Finding::unhealthy(Code::EntriesLost, text));

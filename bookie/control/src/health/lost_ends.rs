@@ -12,15 +12,22 @@ use inkfast_protocol::{BookieId, LedgerState};
 use super::code::Code;
 use super::finding::Finding;
 use crate::audit::{LedgerInLimbo, ReportedLedger};
+use crate::bookies::Bookies;
 use crate::ends::places;
 use crate::text::Sample;
+
+/// Keeps the ledgers whose end is lost.
+pub(super) fn retain_lost(ledgers: &mut Vec<LedgerInLimbo>, bookies: &Bookies) {
+    let decommissioned = bookies.iter().filter(|it| it.is_decommissioned).map(|it| it.id).collect();
+    ledgers.retain(|ledger| is_lost(ledger, &decommissioned));
+}
 
 /// Returns whether a recovery would fail even if all bookies responded, except for the decommissioned ones.
 ///
 /// With quorums of 3/3/2, two bookies must report the end. If two are in limbo, that cannot happen. If one is in limbo
 /// and another is silent, it still can.
-pub(super) fn is_lost(ledger: &LedgerInLimbo, decommissioned: &BTreeSet<BookieId>) -> bool {
-    let ReportedLedger { metadata, progress } = &ledger.reported;
+fn is_lost(ledger: &LedgerInLimbo, decommissioned: &BTreeSet<BookieId>) -> bool {
+    let ReportedLedger { metadata, progress, .. } = &ledger.reported;
     assert!(metadata.entry_count().is_none(), "the ledger is closed");
 
     let fragment = metadata.last_fragment();
@@ -38,7 +45,7 @@ pub(super) fn is_lost(ledger: &LedgerInLimbo, decommissioned: &BTreeSet<BookieId
 }
 
 /// Describes the ledgers whose end is lost. Those that a writer can still save get other advice.
-pub(super) fn findings(lost: &[LedgerInLimbo]) -> Vec<Finding> {
+pub(super) fn findings<'a>(lost: impl Iterator<Item = &'a LedgerInLimbo>) -> Vec<Finding> {
     let mut open = Sample::default();
     let mut in_recovery = Sample::default();
     for ledger in lost {
@@ -54,7 +61,7 @@ pub(super) fn findings(lost: &[LedgerInLimbo]) -> Vec<Finding> {
         let Some(ledgers) = sample.describe("open ledger") else { continue };
         let text = format!(
             "{ledgers} cannot be recovered or taken over, because too many bookies have lost data to tell the \
-             end: {condition} close each by force, see \"Give up lost entries\" in the manual"
+             end: {condition} close them by force, see \"Give up lost entries\" in the manual"
         );
         findings.push(Finding::unhealthy(Code::LedgerUnrecoverable, text).about(&sample));
     }
@@ -85,7 +92,7 @@ mod tests {
         );
         let empty = Progress { complete_below: EntryId::FIRST, is_missing: false, last: None };
         let progress = BTreeMap::from_iter(with('i').union(&with('l')).map(|id| (*id, empty)));
-        let reported = ReportedLedger { metadata, progress };
+        let reported = ReportedLedger { metadata, progress, confirmed_end: EntryId::FIRST };
         is_lost(&LedgerInLimbo { reported, bookies: with('l') }, &with('d'))
     }
 

@@ -196,20 +196,17 @@ impl Members {
         findings
     }
 
-    /// Says what to do about an unreachable member. This never advises its removal: a member that restarts looks like
-    /// a lost one, and a new member at its address removes it automatically.
+    /// Says what to do about an unreachable member. This never advises its removal, because a member that restarts or
+    /// lacks its disk looks like a lost one.
     fn advice_for(&self, unreachable: &Member) -> String {
         assert!(unreachable.report.is_err(), "member {} has responded", unreachable.id);
-        let is_successor = |other: &Member| {
-            !other.is_voter && other.report.is_ok() && other.address == unreachable.address
-        };
         if self.leader.is_none() {
             "start it, or see \"Disaster recovery\" in the manual if a majority will not return"
                 .to_owned()
-        } else if self.all.iter().any(is_successor) {
-            "wait for the new member, which replaces it once it has caught up".to_owned()
         } else {
-            format!("wait for it if it is starting or overloaded, or else start it; {IF_LOST}")
+            format!(
+                "wait for it if it is starting or overloaded, or else start it with its disk; {IF_LOST}"
+            )
         }
     }
 }

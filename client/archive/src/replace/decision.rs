@@ -51,6 +51,7 @@ pub(super) struct Decision {
 
 pub(super) fn decide(facts: &Facts) -> Result<Decision, Error> {
     let Facts { lineage, source, branch, saved, positions, .. } = *facts;
+    check_epoch(facts)?;
     let (Range { start: first, end }, follows_hole) = bounds(facts)?;
     let mut plan = RestorePlan::new(lineage, source, branch, (Some(first), Some(end)))?;
     assert_eq!(plan.hole_end, None, "the bounds include a hole");
@@ -82,14 +83,30 @@ pub(super) fn decide(facts: &Facts) -> Result<Decision, Error> {
     Ok(Decision { plan, preview, cursor_max })
 }
 
+/// Fails if the chosen epoch has no record in the source, nor in its origins.
+fn check_epoch(&Facts { lineage, source, branch, .. }: &Facts) -> Result<(), Error> {
+    let Some(epoch) = branch.and_then(Branch::epoch) else { return Ok(()) };
+    let mut logs = once(source.clone()).chain(lineage.origins(source).map(|origin| origin.log));
+    if logs.any(|log| lineage.folder_summary(&log).index.has_epoch(epoch)) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the archive has no record of log {} with the epoch {epoch}: omit --epoch, unless an error names two histories",
+        source.name
+    )))
+}
+
 /// Returns the positions of the new log, and whether a hole keeps it from beginning earlier.
 fn bounds(facts: &Facts) -> Result<(Range<u64>, bool), Error> {
     let name = &facts.log.name;
     let index = facts.lineage.index(facts.source, facts.branch);
     let Some(end) = index.end_before(facts.before.unwrap_or(u64::MAX)) else {
-        return Err(Error::Invalid(format!(
-            "log {name} would have no record: check --until or --before against `inkfast archive list`"
-        )));
+        let advice = match facts.before {
+            Some(_) => "check --until or --before against",
+            None => "for an earlier log with this name, pass its --id from",
+        };
+        let why = format!("log {name} would have no record: {advice} `inkfast archive list`");
+        return Err(Error::Invalid(why));
     };
 
     let after_hole = index.after_last_hole(end).unwrap_or(0);
@@ -128,9 +145,10 @@ fn default_first(facts: &Facts, end: u64) -> u64 {
 
 /// Returns the position up to which the source has the same records as the log.
 fn shared_end(facts: &Facts) -> u64 {
-    // A history that is chosen by its epoch may be the one that the cluster has lost.
+    // A history that is chosen by its epoch may be the one that the cluster has lost. The cluster has the newest one.
     if facts.branch.and_then(Branch::epoch).is_some() {
-        return 0;
+        let own = facts.lineage.index(facts.log, Some(Branch::Newest));
+        return own.shared_end(&facts.lineage.index(facts.source, facts.branch));
     }
     // Both logs have the records of their nearest common ancestor, up to the end of their links. A log is its own ancestor.
     let ancestors = |log: &LogIdentity| {

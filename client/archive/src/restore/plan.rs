@@ -147,6 +147,12 @@ impl RestorePlan {
         }
     }
 
+    /// Begins with positions that the log has got already, and that the archive no longer has.
+    pub(crate) fn keep_copied(&mut self, copied: Range<u64>) {
+        assert!(copied.end <= self.positions().start, "the ranges would overlap");
+        self.ranges.insert(0, copied);
+    }
+
     /// Lets the next writer of the complete log continue at the next position.
     pub const fn leave_no_gap(&mut self) {
         self.ending = Ending::NoGap;

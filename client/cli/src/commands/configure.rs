@@ -13,9 +13,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use inkfast_metastore_server::MEMBERS_MAX;
 use inkfast_wire::{CertificateAuthority, Role, StoredCertificate};
 
 use super::certs::{ValidityArgs, open_authority};
+use crate::config;
 use crate::error::CommandError;
 use crate::output::{note, print_line, table};
 
@@ -83,7 +85,9 @@ impl ConfigureArgs {
         let mut client = ConfigFile::open(self.dir.join("client.toml"))?;
         let members = self.members(&client)?;
         let certs = self.dir.join(client.text("certs").unwrap_or("certs"));
-        self.issue_certificates(&certs, client.exists())?;
+        let is_new = !client.exists();
+        self.check_same_cluster(&certs)?;
+        self.issue_certificates(&certs, !is_new)?;
 
         // The operator's file comes first, so that a repetition after a failure finds the same members.
         client.set_list("metastore", &members);
@@ -119,6 +123,9 @@ impl ConfigureArgs {
             let names = Vec::from_iter(daemons.iter().map(|daemon| daemon.name));
             rows.push([machine.to_string(), names.join(", "), dir.display().to_string()]);
         }
+        let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
+        let what = if is_new { "created a new cluster" } else { "updated the existing cluster" };
+        print_line(format_args!("{what} in {}", dir.display()))?;
         print_line(table(["MACHINE", "DAEMONS", "FILES FOR /etc/inkfast"], 0, &rows))?;
         if members.len() == 1 && rows.len() > 1 {
             note(format_args!(
@@ -133,6 +140,25 @@ impl ConfigureArgs {
             ));
         }
         Ok(())
+    }
+
+    /// Fails if the environment names the configuration of a cluster that has another CA than the one in `certs`. The
+    /// operator has then probably forgotten to enter that cluster's directory.
+    fn check_same_cluster(&self, certs: &Path) -> Result<(), CommandError> {
+        let Some(named) = config::path(None).filter(|named| named.exists()) else { return Ok(()) };
+        let named_dir = named.parent().unwrap_or(&named);
+        let named_certs =
+            named_dir.join(ConfigFile::open(named.clone())?.text("certs").unwrap_or("certs"));
+        let [own, other] = [certs, &named_certs].map(|certs| fs::read(certs.join("ca.pem")).ok());
+        if own.is_some() && own == other {
+            return Ok(());
+        }
+        Err(CommandError::Usage(format!(
+            "INKFAST_CONFIG names {}, but {} is not the directory of that cluster: to change it, pass its --dir; for \
+             another cluster, unset the variable",
+            named.display(),
+            self.dir.display()
+        )))
     }
 
     /// Returns the addresses of the members, with the changes that the arguments ask for.
@@ -167,6 +193,12 @@ impl ConfigureArgs {
             members = named.into_iter().take(count).collect();
         }
 
+        if members.len() > MEMBERS_MAX && !self.remove {
+            return Err(CommandError::Usage(format!(
+                "the metastore would have {} members, and the limit is {MEMBERS_MAX}: run three or five",
+                members.len()
+            )));
+        }
         if !members.is_empty() {
             return Ok(members);
         }

@@ -18,6 +18,7 @@ mod list;
 mod loss;
 mod read;
 mod recover;
+mod recover_lost;
 mod recover_many;
 mod recoverability;
 mod scan;

@@ -32,7 +32,7 @@ const TRANSFER_ATTEMPTS: usize = 3;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum MetastoreCommand {
-    /// Creates the cluster, once all its members have started with --join and wait
+    /// Creates the cluster, once all its members have started and wait
     ///
     /// Creates nothing unless every member in the configuration responds and is empty. Returns once all are voters. If
     /// they already form a cluster, it changes nothing and succeeds, so it is safe to repeat. Requires an admin
@@ -54,7 +54,8 @@ pub(crate) enum MetastoreCommand {
     },
     /// Removes a member, even if it is the leader or is down. The last member cannot be removed
     ///
-    /// Fails if the responding members would not form a quorum afterwards.
+    /// To replace a member whose disk is lost, remove it: an empty member at its address then joins. Fails if the
+    /// responding members would not form a quorum afterwards.
     RemoveMember {
         /// The member's id, or its address if no other member has the same one
         #[arg(value_name = "ID-OR-ADDR")]

@@ -56,6 +56,7 @@ impl ReplicaProgress {
             last: progress.last.map(EntryId::get),
             is_in_limbo,
             has_writer: Some(has_writer),
+            confirmed_end: None,
         }
     }
 

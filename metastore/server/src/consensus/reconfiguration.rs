@@ -18,6 +18,8 @@ use uuid::Uuid;
 use super::majority::Members;
 use super::state_machine::Raft;
 use super::{Consensus, not_leader, stopping, unknown_outcome};
+use crate::MEMBERS_MAX;
+use crate::error::address_taken;
 use crate::raft::types::{Address, LogId, Membership, NodeId, Types};
 
 /// How long a change may take, the new member's catching up included.
@@ -32,8 +34,6 @@ const TRANSFER_DEADLINE: Duration = Duration::from_secs(5);
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
 /// The backoff while another change is in progress.
 const BACKOFF: Backoff = Backoff::from_millis(50, 100);
-/// The most members. Each one costs the leader network bandwidth.
-const MEMBERS_MAX: usize = 9;
 /// How many entries a member may lack and count as caught up: about as many as are written during one
 /// request.
 const LAG_MAX: u64 = 1000;
@@ -43,8 +43,8 @@ const RETAIN_AS_LEARNERS: bool = false;
 pub(super) type MembershipChange = ChangeMembers<NodeId, Address>;
 
 impl Consensus {
-    /// Adds a member as a learner, and makes it a voter once it has caught up. It replaces the members at the
-    /// same address that do not respond: their directories are gone.
+    /// Adds a member as a learner, and makes it a voter once it has caught up. It must wait while another member has
+    /// the address, because that one's silence does not show that its directory is lost.
     ///
     /// After an [`Error::Unavailable`] the member is still a learner and keeps catching up. The
     /// same call continues there.
@@ -54,12 +54,14 @@ impl Consensus {
         let address = Address(address.to_owned());
 
         let guard = self.begin_change(deadline).await?;
-        let replaced = self.silent_at(&address, node).await;
         let membership = self.membership();
+        let holder = membership.nodes().find(|(_, at)| **at == address).map(|(id, _)| id.0);
         if membership.get_node(&node).is_some() {
             // The member was added before, for example by an earlier attempt of this request.
             self.set_address(node, address.clone(), deadline).await?;
-        } else if membership.nodes().count() >= MEMBERS_MAX + replaced.len() {
+        } else if let Some(holder) = holder {
+            return Err(Error::unavailable(address_taken(holder, &address.0)));
+        } else if membership.nodes().count() >= MEMBERS_MAX {
             let why = format!("the metastore already has {MEMBERS_MAX} members: remove one first");
             return Err(Error::bad_request(why));
         } else {
@@ -69,9 +71,8 @@ impl Consensus {
             self.change(MembershipChange::AddNodes(learner), deadline).await?;
         }
 
-        // A joint membership is between the two steps of a change, which `promote` must still complete.
-        let was_voter = voters(&membership).contains(&node) && !is_joint(&membership);
-        if was_voter && replaced.is_empty() {
+        // A joint membership is between the two steps of a change, which the promotion must still complete.
+        if voters(&membership).contains(&node) && !is_joint(&membership) {
             return Ok(());
         }
 
@@ -85,50 +86,11 @@ impl Consensus {
         }
 
         let _guard = self.begin_change(deadline).await?;
-        // A member that did not respond may have announced another address meanwhile, and is then not replaced.
-        let still_at_address = self.others_at(&address, node);
-        let replaced = replaced.intersection(&still_at_address).copied().collect();
-        self.promote(node, replaced, deadline).await
-    }
-
-    /// Makes a member a voter in the place of the `replaced` ones, in one change of the voters.
-    async fn promote(
-        &self,
-        node: NodeId,
-        replaced: Members,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let mut new_voters = &voters(&self.membership()) - &replaced;
+        let mut new_voters = voters(&self.membership());
         new_voters.insert(node);
         // We return `Unavailable`, because the joining member retries after that error.
         self.check_majority(&new_voters).await.map_err(Error::unavailable)?;
-        self.change(MembershipChange::ReplaceAllVoters(new_voters), deadline).await?;
-
-        let learners: Members = self.membership().non_write_voter_ids().collect();
-        // The change of the voters has removed the replaced voters, but no learners.
-        let replaced_learners: Members = learners.intersection(&replaced).copied().collect();
-        if !replaced_learners.is_empty() {
-            self.change(MembershipChange::RemoveNodes(replaced_learners), deadline).await?;
-        }
-
-        for old in replaced {
-            tracing::warn!(%old, new = %node, "unresponsive member replaced at its address");
-        }
-        Ok(())
-    }
-
-    /// Returns the members other than `node` that have this address and do not respond.
-    async fn silent_at(&self, address: &Address, node: NodeId) -> Members {
-        let others = self.others_at(address, node);
-        // No subset is enough, so every member gets the whole timeout.
-        let responding = self.0.network.responding(NodeId(self.0.id), &others, |_| false).await;
-        others.difference(&responding).copied().collect()
-    }
-
-    fn others_at(&self, address: &Address, node: NodeId) -> Members {
-        let membership = self.membership();
-        let others = membership.nodes().filter(|(id, at)| **id != node && *at == address);
-        others.map(|(id, _)| *id).collect()
+        self.change(MembershipChange::ReplaceAllVoters(new_voters), deadline).await
     }
 
     /// Changes the address of a member. Fails for a member that was removed.

@@ -7,7 +7,6 @@
 //! member](super::divergence) detects that loss.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,13 +16,9 @@ use tokio::sync::SetOnce;
 use uuid::Uuid;
 
 use super::divergence::{LeaderHistory, OwnHistory, has_diverged};
-use crate::error::diverged;
+use crate::error::{Error, diverged};
 use crate::raft::types::{LogId, NodeId, Types};
 use crate::storage::log::Log;
-
-/// The reason why a member with an older copy of its directory stops.
-pub(super) const ROLLED_BACK: &str = "the directory is an older copy, which is missing changes \
-    that this member had acknowledged: remove the member, and join again with an empty directory";
 
 /// The last entry that each member has acknowledged to this one, with the term in which this one led.
 #[derive(Clone, Default)]
@@ -53,7 +48,15 @@ pub(super) struct RollbackCheck {
     /// Whether this member has accepted a request of a leader since its start.
     has_followed: AtomicBool,
     /// Why this member stops.
-    failure: SetOnce<String>,
+    failure: SetOnce<Failure>,
+}
+
+/// Why a member must not run again.
+#[derive(Clone, Copy)]
+pub(super) enum Failure {
+    Diverged,
+    RolledBack,
+    Removed,
 }
 
 impl RollbackCheck {
@@ -71,13 +74,12 @@ impl RollbackCheck {
         // A member that has just started also judges leaders of earlier terms: see `has_diverged`.
         let is_returning = !is_leading && !self.has_followed.load(Ordering::Relaxed);
         if has_diverged(&OwnHistory { vote, committed, is_returning }, leader) {
-            let write_result = self.log.note_diverged().await;
-            self.fail(diverged(self.id), write_result);
+            self.fail(Failure::Diverged).await;
         }
 
         // A failure is permanent, so one that an earlier request has revealed refuses this request too.
         match self.failure.get() {
-            Some(why) => Err(why.clone()),
+            Some(failure) => Err(self.error(*failure).to_string()),
             None => Ok(()),
         }
     }
@@ -106,26 +108,38 @@ impl RollbackCheck {
             return Ok(());
         }
 
-        let write_result = self.log.note_rolled_back().await;
-        self.fail(ROLLED_BACK.to_owned(), write_result);
-        Err(ROLLED_BACK.to_owned())
+        self.fail(Failure::RolledBack).await;
+        Err(self.error(Failure::RolledBack).to_string())
     }
 
     /// Waits until this member has to stop, and returns why.
-    pub(super) async fn failed(&self) -> String {
-        self.failure.wait().await.clone()
+    pub(super) async fn failed(&self) -> Error {
+        self.error(*self.failure.wait().await)
     }
 
-    /// Stops this member by waking `failed`. The process may then exit at once, so the caller first writes the reason
-    /// to the directory, and passes the result. The member stops even if that write has failed.
-    fn fail(&self, why: String, write_result: io::Result<()>) {
-        if let Err(error) = write_result {
+    /// Stops this member by waking `failed`. The process may then exit at once, so the reason is first written to the
+    /// directory. The member stops even if that write has failed.
+    pub(super) async fn fail(&self, failure: Failure) {
+        let written = match failure {
+            Failure::Diverged => self.log.note_diverged().await,
+            Failure::RolledBack => self.log.note_rolled_back().await,
+            // The leader can tell that again.
+            Failure::Removed => Ok(()),
+        };
+        if let Err(error) = written {
             tracing::error!(%error, "recording the failure in the directory failed");
         }
-        if !self.failure.initialized() {
-            tracing::error!("member stopped permanently: {why}");
-            // `set` fails if another request has already recorded a reason. The first reason stays.
-            let _ = self.failure.set(why);
+        // `set` fails if another request has already recorded a reason. The first reason stays.
+        if self.failure.set(failure).is_ok() {
+            tracing::error!("member stopped permanently: {}", self.error(failure));
+        }
+    }
+
+    fn error(&self, failure: Failure) -> Error {
+        match failure {
+            Failure::Diverged => Error::Ended(diverged(self.id)),
+            Failure::RolledBack => Error::RolledBack { member: self.id },
+            Failure::Removed => Error::Removed { member: self.id },
         }
     }
 }

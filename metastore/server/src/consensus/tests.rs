@@ -13,7 +13,6 @@ use prost::Message;
 use tokio::time::sleep;
 
 use super::log_purge::{PURGE_INTERVAL, SNAPSHOT_DEADLINE};
-use super::rollback::ROLLED_BACK;
 use super::transport::{KIND_APPEND, KIND_SNAPSHOT_CHUNK};
 use super::*;
 use crate::options::LogLimits;
@@ -178,7 +177,7 @@ fn leader_fails_when_its_disk_hangs() {
             run_while_disk_hangs(async move { proposing.propose(put("key", 1)).await }).await;
         assert!(matches!(proposed, Err(Error::TimedOut { .. })), "{proposed:?}");
         let failed = run_while_disk_hangs(async move { leader.failed().await }).await;
-        assert!(failed.contains("has not responded"), "{failed}");
+        assert!(failed.to_string().contains("has not responded"), "{failed}");
         drop(hanging);
     });
 }
@@ -310,7 +309,7 @@ fn member_that_has_forgotten_entries_stops_for_good() {
 
         let restarted = network.start(older.clone(), Executor::Inline, bootstrap).await;
         let failed = timeout(Duration::from_secs(10), network.member(id).failed()).await.unwrap();
-        assert_eq!(failed, ROLLED_BACK);
+        assert!(matches!(failed, crate::Error::RolledBack { .. }), "{failed}");
         leader.propose(put("key", 1)).await.unwrap();
         network.member(id).0.raft.shutdown().await.unwrap();
         restarted.close().await;
@@ -371,7 +370,7 @@ fn every_end_of_the_consensus_is_reported() {
             assert!(timeout(Duration::from_secs(60), member.failed()).await.is_err());
             end(member.0.raft.clone()).await;
             let failed = timeout(Duration::from_secs(5), member.failed()).await.unwrap();
-            assert!(failed.contains(expected), "{expected}: {failed}");
+            assert!(failed.to_string().contains(expected), "{expected}: {failed}");
             for _ in 0..2 {
                 let proposed =
                     timeout(Duration::from_secs(10), member.propose(put("key", 1))).await;

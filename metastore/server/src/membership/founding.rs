@@ -10,9 +10,11 @@
 //!   founder. Its process obeys once, and no later process accepts a request that was meant for it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use inkfast_disk::Disks;
 use inkfast_metastore::{DEFAULT_TIMEOUT, MemberStatus, Metastore, RemoteMetastore};
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Identity, NO_CLUSTER, Net};
 use inkfast_wire::{Error as WireError, Remote, Role, Target};
@@ -22,6 +24,7 @@ use uuid::Uuid;
 use super::waiting::{KIND_DESCRIBE, KIND_FOUND};
 use crate::Error;
 use crate::proto::WaitingMember;
+use crate::storage::{Bootstrap, create_member, directory};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an obstacle must last before it is reported. Members may be starting, or electing a leader.
@@ -101,11 +104,18 @@ pub async fn found_cluster(
 
         if began_at.elapsed() >= JOIN_TIMEOUT {
             return Err(Error::NotFounded(format!(
-                "{pending}; see the members' logs, and check that they reach each other over UDP"
+                "{pending}; see the members' logs, which say if one must be replaced, and check that they reach each \
+                 other over UDP"
             )));
         }
         backoff.wait().await;
     }
+}
+
+/// Creates the first member of a new cluster in a directory, unless that has a member. It is for a program that has
+/// just created the directory of a whole cluster, and so knows that there is no other. Blocks.
+pub fn create_founder(disks: &Disks, dir: &Path) -> Result<(), Error> {
+    create_member(&*directory::open(disks, dir)?, Bootstrap::NewCluster)
 }
 
 /// Finds out what is at an address. Returns the connection too if that is a waiting member.
@@ -190,8 +200,8 @@ fn decide(addresses: &[String], states: &[State]) -> Step {
 
     if clusters.len() > 1 {
         Step::Refuse(format!(
-            "{in_cluster} belong to different clusters: stop the member that was started without `join`, empty its \
-             directory, and start it with `join`"
+            "{in_cluster} belong to different clusters: correct the addresses, or stop the stray member, and start it on \
+             an empty directory"
         ))
     } else if !is_led {
         Step::Refuse(format!(

@@ -1,18 +1,22 @@
-//! An empty member that has addresses to join, before it belongs to a cluster.
+//! An empty member, before it belongs to a cluster.
 //!
-//! It looks for a cluster at these addresses. Meanwhile it listens on its own address, so that nobody takes it for a
-//! closed port, and so that an admin can [found](super::founding) a cluster with it. It writes no file before either
-//! has happened.
+//! It looks for a cluster at the addresses to join, in which no member has its address. Meanwhile it listens on that
+//! address, so that nobody takes it for a closed port, and so that an admin can [found](super::founding) a cluster with
+//! it. It writes no file before either has happened, because its directory may be the mount point of a missing disk.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_metastore::{DEFAULT_TIMEOUT, Error as MetastoreError, Metastore, RemoteMetastore};
+use inkfast_metastore::{
+    DEFAULT_TIMEOUT, Error as MetastoreError, MemberStatus, Metastore, RemoteMetastore,
+};
 use inkfast_wire::{Endpoint, Frame, NO_CLUSTER, Peer, Role, ServerConfig, Service, Stream, serve};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
+use crate::error::address_taken;
 use crate::proto::WaitingMember;
 use crate::storage::Bootstrap;
 use crate::storage::identity::MemberIdentity;
@@ -31,6 +35,12 @@ const LISTEN_TIME: Duration = Duration::from_millis(1500);
 /// How long such a server counts after its last attempt.
 const SEEKER_LIFETIME: Duration = Duration::from_secs(15);
 
+/// How often a member asks whether its address has become free, and after how many times it repeats its warning.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+const ATTEMPTS_PER_WARNING: usize = 60;
+
+const WITHOUT_JOIN: &str = "the data directory is empty: mount its disk if that is missing, pass --join for an \
+                            existing cluster, or run `inkfast metastore init` to create one";
 const WAITING: &str =
     "metastore unavailable, waiting to join it, or for `inkfast metastore init` to create it";
 
@@ -43,19 +53,19 @@ struct WaitingService {
     told_to_found: Arc<Notify>,
 }
 
-/// Waits until a cluster responds at the addresses to join, or until an admin makes this member found one. The listen
-/// address is free again afterwards.
-pub(super) async fn wait_for_cluster(config: &Config) -> Result<Bootstrap, Error> {
+/// Waits until a cluster at the addresses to join has room for this member, or until an admin makes it found one. The
+/// listen address is free again afterwards. If the system has chosen its port, `config` keeps that.
+pub(crate) async fn wait_for_cluster(config: &mut Config) -> Result<Bootstrap, Error> {
     let service = WaitingService::listen(config).await?;
+    config.listen = service.endpoint.local_addr().to_string();
     let endpoint = service.endpoint.clone();
     let told_to_found = Arc::clone(&service.told_to_found);
-    let mut other_members = config.join.clone();
-    other_members.retain(|address| *address != service.member.address);
+    let address = service.member.address.clone();
 
     // If both happen at once, joining wins, so that no second cluster is founded beside one that exists.
     let bootstrap = tokio::select! {
         biased;
-        found = find_cluster(config, other_members) => found.map(|cluster| Bootstrap::Join { cluster }),
+        found = find_cluster(config, &address) => found.map(|cluster| Bootstrap::Join { cluster }),
         () = told_to_found.notified() => Ok(Bootstrap::NewCluster),
         () = serve(endpoint.clone(), service) => unreachable!("only this function closes the endpoint"),
     };
@@ -86,8 +96,14 @@ impl WaitingService {
     }
 }
 
-/// Waits until the members at these addresses have a leader, and returns the id of their cluster.
-async fn find_cluster(config: &Config, others: Vec<String>) -> Result<Uuid, Error> {
+/// Waits until the other members have a leader that lists no member at `address`, and returns the id of their cluster.
+async fn find_cluster(config: &Config, address: &str) -> Result<Uuid, Error> {
+    if config.join.is_empty() {
+        tracing::warn!(dir = %config.dir.display(), address, "{WITHOUT_JOIN}");
+        return pending().await;
+    }
+    let mut others = config.join.clone();
+    others.retain(|other| other != address);
     // This member has no id yet, and knows no cluster id, so it asks as a client with a random id.
     let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
     if others.is_empty() {
@@ -98,7 +114,33 @@ async fn find_cluster(config: &Config, others: Vec<String>) -> Result<Uuid, Erro
     let metastore = RemoteMetastore::new(&endpoint, others, DEFAULT_TIMEOUT);
     let join_error = |error: MetastoreError| Error::Join(error.to_string());
     metastore.wait_logging(WAITING).await.map_err(join_error)?;
+    wait_until_free(&metastore, address).await?;
     metastore.cluster().await.map_err(join_error)
+}
+
+/// Waits until the leader lists no member at an address. Fails if that member responds.
+async fn wait_until_free(metastore: &RemoteMetastore, address: &str) -> Result<(), Error> {
+    let mut refusals = 0;
+    loop {
+        let statuses = metastore.status().await.into_iter().filter_map(|(_, status)| status.ok());
+        let statuses = Vec::from_iter(statuses);
+        if let Some(running) = statuses.iter().find(|status| status.address == address) {
+            return Err(Error::Join(format!(
+                "member {} runs at {address}: give each member its own address with --advertise",
+                running.id
+            )));
+        }
+        let leaders = statuses.iter().filter(|status| status.leader == Some(status.id));
+        if let Some(MemberStatus { members, .. }) = leaders.max_by_key(|status| status.term) {
+            let holder = members.iter().find(|member| member.address == address);
+            let Some(holder) = holder else { return Ok(()) };
+            if refusals % ATTEMPTS_PER_WARNING == 0 {
+                tracing::warn!("waiting to join: {}", address_taken(holder.id, address));
+            }
+            refusals += 1;
+        }
+        sleep(ADDRESS_INTERVAL).await;
+    }
 }
 
 /// Waits for a cluster at the only address to join, which this member also advertises.

@@ -227,7 +227,12 @@ mod tests {
         let storage = Storage::open(disk, Executor::Inline, Bootstrap::NewCluster).unwrap();
         storage.store.space().set_min_free(Some(MinFree::Bytes(MIN_FREE)));
         let identity = storage.identity.clone();
-        let local = LocalMember { identity, address: "here:1".into(), certificate: None };
+        let local = LocalMember {
+            identity,
+            address: "here:1".into(),
+            process: Uuid::nil(),
+            certificate: None,
+        };
         MetastoreService::start(local, &storage, Arc::new(Nowhere)).await.unwrap().0
     }
 

@@ -123,6 +123,7 @@ async fn start() -> (Endpoint, Endpoint, MetastoreService) {
     let local = LocalMember {
         identity,
         address: server.local_addr().to_string(),
+        process: Uuid::nil(),
         certificate: Some(certificate(Role::Metastore)),
     };
     let transport = Arc::new(WireTransport::new(server.clone()));

@@ -23,6 +23,8 @@ pub(crate) struct LocalMember {
     pub(crate) identity: MemberIdentity,
     /// The advertised address, `host:port`.
     pub(crate) address: String,
+    /// The id of this process, which tells it from one with a copy of the directory.
+    pub(crate) process: Uuid,
     /// Its certificate; none in tests without a network.
     pub(crate) certificate: Option<Identity>,
 }

@@ -12,7 +12,9 @@ use inkfast_disk::Disks;
 use inkfast_metastore::messages::{Request, answer_from_frame, encode_request};
 use inkfast_metastore::state::{Answer, Operation};
 use inkfast_metastore::{Error, Metastore, RemoteMetastore, Scan, Transaction};
-use inkfast_metastore_server::{Config, Error as ServerError, LogLimits, MetastoreServer};
+use inkfast_metastore_server::{
+    Config, Error as ServerError, LogLimits, MetastoreServer, create_founder,
+};
 use inkfast_metastore_testing::conformance;
 use inkfast_wire::{
     CertificateAuthority, Connection, Endpoint, Frame, Identity, Net, Peer, Remote, Role,
@@ -293,6 +295,7 @@ async fn unreachable_advertised_address_is_refused() {
     let refused = MetastoreServer::start(advertising("0.0.0.0:7000")).await.err().unwrap();
     assert!(refused.to_string().contains("--advertise"), "{refused}");
     assert!(!node.dir().exists(), "no directory was created");
+    create_founder(&Disks::Os, &node.dir()).unwrap();
     MetastoreServer::start(advertising("127.0.0.1:7000")).await.unwrap().stop().await;
 }
 
@@ -345,6 +348,7 @@ impl TestNode {
     }
 
     async fn try_start(&self) -> Result<MetastoreServer, ServerError> {
+        create_founder(&Disks::Os, &self.dir())?;
         MetastoreServer::start(self.config()).await
     }
 

@@ -59,7 +59,44 @@ async fn removed_member_does_not_join_again() {
     let members =
         store.status().await.into_iter().find_map(|(_, status)| Some(status.ok()?.members));
     assert!(members.unwrap().iter().all(|member| member.id != id));
+    let failure = timeout(DEADLINE, restarted.failed()).await.unwrap();
+    assert!(matches!(failure, ServerError::Removed { .. }), "{failure}");
     servers.push(restarted);
+    stop_all(servers).await;
+}
+
+/// The copy has an address of its own, or that of the original.
+#[tokio::test]
+async fn copy_of_a_running_member_is_refused_for_good() {
+    let (mut nodes, mut servers) = start_three().await;
+    let address = servers[2].address().to_string();
+    servers.pop().unwrap().stop().await;
+    let copies = [None, Some(address.clone())].map(|advertise| {
+        let copy = TestNode { certs: nodes[0].certs.clone(), ..TestNode::new() };
+        fs::create_dir(copy.dir()).unwrap();
+        for file in ["log.redb", "state.redb"] {
+            fs::copy(nodes[2].dir().join(file), copy.dir().join(file)).unwrap();
+        }
+        (Config { advertise, ..copy.config() }, copy)
+    });
+    nodes[2].listen.clone_from(&address);
+    let original = nodes[2].join(&servers[0]).await;
+
+    for (config, _) in &copies {
+        let copy = MetastoreServer::start(config.clone()).await.unwrap();
+        let failure = timeout(DEADLINE, copy.failed()).await.unwrap();
+        assert!(matches!(failure, ServerError::RolledBack { .. }), "{failure}");
+        copy.stop().await;
+    }
+    let id = original.id();
+    original.stop().await;
+    for (config, _) in &copies {
+        let refused = MetastoreServer::start(config.clone()).await.err().unwrap();
+        assert!(matches!(refused, ServerError::RolledBack { .. }), "{refused}");
+    }
+    let statuses = client(&nodes, &servers).status().await;
+    let members = statuses.into_iter().find_map(|(_, status)| Some(status.ok()?.members)).unwrap();
+    assert!(members.iter().any(|it| it.id == id && it.address == address), "{members:?}");
     stop_all(servers).await;
 }
 

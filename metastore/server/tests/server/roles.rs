@@ -125,6 +125,7 @@ impl Guard for Open {
 async fn a_transaction_that_has_failed_never_succeeds() {
     let node = TestNode::new();
     let options = Options { guard: Some(&Open), ..Options::default() };
+    create_founder(&Disks::Os, &node.dir()).unwrap();
     let server = MetastoreServer::start_with(node.config(), options).await.unwrap();
     let client = store(&node.endpoint_of(Role::Client), &server);
     client.commit(Transaction::new().put("key", "")).await.unwrap();

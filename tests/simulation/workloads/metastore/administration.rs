@@ -2,6 +2,7 @@
 //!
 //! It has the cluster to itself, because it closes the cluster and ends with the loss of confirmed changes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -10,7 +11,7 @@ use inkfast_metastore::{Metastore, Transaction};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Failure};
 use crate::workloads::RETRY_PAUSE;
 use crate::world::elapsed;
 
@@ -28,6 +29,8 @@ type Violation = String;
 struct Admin<'a> {
     cluster: &'a mut Cluster,
     random: Rng,
+    /// The machines whose members may have been removed, and then exit.
+    removed: BTreeSet<usize>,
 }
 
 /// Starts the servers that the stage needs, and kills them at its end.
@@ -36,8 +39,10 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let bookie = shape.bookies().end - 1;
     shape.clients().for_each(|client| cluster.kill(client, None));
     (0..shape.metastores).chain([bookie]).for_each(|server| cluster.start(server));
-    let mut admin = Admin { cluster, random: Rng::with_seed(fastrand::u64(..)) };
+    let removed = (0..shape.metastores).collect();
+    let mut admin = Admin { cluster, random: Rng::with_seed(fastrand::u64(..)), removed };
     admin.restore_members()?;
+    admin.removed.clear();
     admin.change_permissions(bookie)?;
     shape.bookies().for_each(|bookie| admin.cluster.kill(bookie, None));
     if shape.metastores >= 3 {
@@ -49,12 +54,14 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 impl Admin<'_> {
-    /// Runs the cluster until a task ends. No server may fail meanwhile.
+    /// Runs the cluster until a task ends. Only a removed member may fail meanwhile.
     fn finish<T>(&mut self, what: &str, task: JoinHandle<T>) -> Result<T, Violation> {
         let deadline = elapsed() + STEP_TIMEOUT;
         while !task.is_finished() && elapsed() < deadline {
             self.cluster.run_for(POLL_INTERVAL);
-            if let Some(failure) = self.cluster.take_failures().pop() {
+            let is_removed =
+                |it: &Failure| self.removed.contains(&it.server) && it.why.contains("was removed");
+            if let Some(failure) = self.cluster.take_failures().iter().find(|it| !is_removed(it)) {
                 return Err(format!("a server has failed during {what}: {failure:?}"));
             }
         }

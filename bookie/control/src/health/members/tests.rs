@@ -35,6 +35,7 @@ fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
         let report = MemberReport {
             backup_failure: None,
             backup_at_ms: None,
+            process: None,
             status,
             release: None,
             not_ready,

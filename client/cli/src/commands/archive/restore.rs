@@ -58,7 +58,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "BACKUP", requires = "all")]
     settings: Option<PathBuf>,
     /// Restores without a backup: deleted logs come back, and no ACLs, options, seals, cursors or policies do
-    #[arg(long, requires = "all", conflicts_with = "settings")]
+    #[arg(long, requires = "all", conflicts_with = "settings", hide_short_help = true)]
     no_settings: bool,
     /// Begins each log at its first position in the backup
     ///

@@ -11,6 +11,8 @@ use crate::error::CommandError;
 /// The name in the archiver's certificate.
 pub(super) const ARCHIVER: &str = "archiver";
 
+/// The longest name that leaves room for a port in an address.
+const NAME_BYTES_MAX: usize = 249;
 const MEMBER_PORT: u16 = 7000;
 const BOOKIE_PORT: u16 = 7001;
 /// A daemon serves HTTP on its own port plus this.
@@ -39,15 +41,23 @@ pub(super) struct Daemon {
 impl Machine {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let is_valid = match text.parse::<IpAddr>() {
-            Ok(address) => !address.is_unspecified(),
+            Ok(address) => !address.to_canonical().is_unspecified(),
+            // Resolvers take digits and dots for an address, and `0` for all addresses.
             Err(_) => {
-                text.starts_with(|first: char| first.is_ascii_alphanumeric())
+                !text.chars().all(|it| it.is_ascii_digit() || it == '.')
+                    && text.starts_with(|first: char| first.is_ascii_alphanumeric())
                     && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
             }
         };
         if !is_valid {
             let why = "expected one host name or IP address, without a user or a port; separate machines by spaces";
             return Err(why.to_owned());
+        }
+        if text.len() > NAME_BYTES_MAX {
+            return Err(format!(
+                "the name has {} bytes, and the limit is {NAME_BYTES_MAX}",
+                text.len()
+            ));
         }
         Ok(Self(text.to_ascii_lowercase()))
     }
@@ -110,7 +120,7 @@ impl Machine {
             configure_server(&mut member, "metastore", MEMBER_PORT);
             if !member.exists() {
                 member.set("advertise", self.member_address());
-                // A member without `join` would create a cluster, so not even a file of a failed run may lack it.
+                // A member without `join` could be initialised alone, so not even a file of a failed run may lack it.
                 member.set_list("join", &[self.member_address()]);
                 member.set("backup_dir", "/var/lib/inkfast/backups");
                 share_backups(&mut member, shared_backup_dir);

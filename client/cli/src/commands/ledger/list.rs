@@ -8,6 +8,7 @@ use inkfast::internal::Permissions;
 use inkfast::ledger::{LedgerMetadata, LedgerState};
 use inkfast_catalog::access::Subject;
 use inkfast_control::audit::audited_bookies;
+use inkfast_control::health::lost_ledgers;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::Writer;
 
@@ -17,6 +18,10 @@ use crate::error::CommandError;
 use crate::output::{Format, Output, escaped};
 use crate::views::key_values::KeyValuesView;
 use crate::views::ledger::{LedgerView, ROW_HEAD, WriterView};
+
+/// How much wider the column `WRITER` is than its head.
+const WRITER_EXCESS: usize = 3;
+const COLUMN_WIDTH: usize = 32;
 
 /// The ledgers that `list` prints.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -31,6 +36,8 @@ pub(crate) enum StateFilter {
     Closed,
     /// Ledgers with a bookie that is down, unresponsive or missing entries
     UnderReplicated,
+    /// Ledgers with entries that no bookie has, and those without a writer whose end no recovery can decide
+    Lost,
     /// Ledgers that violate their placement rule, or could be spread over more racks
     Misplaced,
 }
@@ -46,8 +53,17 @@ pub(crate) struct ListArgs {
     /// Lists only ledgers in this state
     #[arg(long, value_enum)]
     state: Option<StateFilter>,
+    /// Adds a column with this key of the custom metadata. Repeat it for several keys
+    #[arg(long, value_name = "KEY")]
+    column: Vec<String>,
     #[command(flatten)]
     output: Output,
+}
+
+/// Appends cells to a row of the table. Their width is fixed, because the rows are printed as they arrive.
+fn with_columns(row: String, cells: impl Iterator<Item = String>) -> String {
+    let widths = (0..).map(|index| ROW_HEAD.len() + WRITER_EXCESS + index * COLUMN_WIDTH);
+    cells.zip(widths).fold(row, |row, (cell, width)| format!("{row:<width$}  {cell}"))
 }
 
 impl ListArgs {
@@ -59,6 +75,10 @@ impl ListArgs {
         // The audit queries the bookies, so it runs only for the filter that needs it.
         let under_replicated = match self.state {
             Some(StateFilter::UnderReplicated) => audited_bookies(client).await?.under_replicated(),
+            _ => BTreeMap::new(),
+        };
+        let lost = match self.state {
+            Some(StateFilter::Lost) => lost_ledgers(client).await?,
             _ => BTreeMap::new(),
         };
         let topology = Topology::expected(&*client.catalog().roster().await?);
@@ -78,6 +98,7 @@ impl ListArgs {
                 Some(StateFilter::UnderReplicated) => {
                     under_replicated.contains_key(&metadata.ledger)
                 }
+                Some(StateFilter::Lost) => lost.contains_key(&metadata.ledger),
                 Some(StateFilter::Misplaced) => is_misplaced(metadata),
             };
             has_state
@@ -90,7 +111,9 @@ impl ListArgs {
 
         let is_json = matches!(self.output.format, Format::Json);
         // Each ledger is printed as it arrives, so the brackets and commas of the JSON array are written here.
-        let (header, footer) = if is_json { ("[", "\n]\n") } else { (ROW_HEAD, "\n") };
+        let head =
+            escaped(&with_columns(ROW_HEAD.to_owned(), self.column.iter().cloned())).into_owned();
+        let (header, footer) = if is_json { ("[", "\n]\n") } else { (head.as_str(), "\n") };
         stdout.write_all(header.as_bytes())?;
 
         let mut is_first_row = true;
@@ -110,7 +133,12 @@ impl ListArgs {
                     let object = serde_json::to_string(&view).map_err(io::Error::from)?;
                     write!(stdout, "{comma}\n  {}", escaped(&object))?;
                 } else {
-                    write!(stdout, "\n{}", escaped(&view.row()))?;
+                    let custom = metadata.application_metadata();
+                    let values = self.column.iter().map(|key| match custom.get(key) {
+                        Some(value) => String::from_utf8_lossy(value).into_owned(),
+                        None => "-".to_owned(),
+                    });
+                    write!(stdout, "\n{}", escaped(&with_columns(view.row(), values)))?;
                 }
                 is_first_row = false;
             }

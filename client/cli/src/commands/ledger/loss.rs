@@ -37,25 +37,34 @@ pub(super) async fn force_close(
 ) -> Result<LedgerReader, CommandError> {
     note(format_args!("the recovery has failed: reading what is left of ledger {id}"));
     let remains = client.examine_remains(id).await?;
+    let report = describe_remains(client, id, why, &remains).await?;
+    confirm(&report, skip_prompt)?;
+    let reader = client.force_end(&remains, report).await?;
+    warn_of_awaited(id, &remains);
+    Ok(reader)
+}
+
+/// Says why a ledger cannot be recovered, and what closing it by force loses.
+pub(super) async fn describe_remains(
+    client: &Client,
+    id: LedgerId,
+    why: &RecoveryError,
+    remains: &Remains,
+) -> Result<String, CommandError> {
     let id_or_none =
         |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |entry| entry.to_string());
     let last_readable = id_or_none(remains.last);
     let last_confirmed = id_or_none(remains.confirmed);
-    let loss_report = format!(
+    Ok(format!(
         "ledger {id} cannot be recovered: {why}\n\
          last entry known to be confirmed: {last_confirmed}\n\
          last readable entry: {last_readable}; the ledger will end there\n\
          Later entries will be permanently lost, even if they were confirmed.\n\
          earlier entries that will be permanently lost:{}\n\
          unresponsive bookies, which may have more entries:{}",
-        describe_lost(client, id, &remains).await?,
+        describe_lost(client, id, remains).await?,
         describe_bookies(&remains.missing),
-    );
-
-    confirm(&loss_report, skip_prompt)?;
-    let reader = client.force_end(&remains, loss_report).await?;
-    warn_of_awaited(id, &remains);
-    Ok(reader)
+    ))
 }
 
 /// Shows the entries of a closed ledger that no bookie has. Returns its remains, unless there is nothing to accept

@@ -8,6 +8,7 @@ use inkfast_control::writers::Writer;
 use serde::Serialize;
 
 use super::loss;
+use super::recover_lost::RecoverLost;
 use super::recover_many::{RecoverMany, Selection};
 use super::recoverability::{name_silent_bookies, warn_if_unrecoverable};
 use super::writer_lookup::writer_of;
@@ -18,7 +19,7 @@ use crate::output::{Format, Output, note, print_line};
 use crate::views::ledger::{LedgerView, WriterView};
 
 #[derive(clap::Args)]
-#[command(group(clap::ArgGroup::new("many").conflicts_with_all(["id", "accept_loss"])))]
+#[command(group(clap::ArgGroup::new("many").conflicts_with("id")))]
 pub(crate) struct RecoverArgs {
     /// The ledger's id
     #[arg(required_unless_present = "many")]
@@ -28,16 +29,21 @@ pub(crate) struct RecoverArgs {
     /// This includes the segments of logs, and interrupted recoveries. A writer is gone if each writable bookie of its
     /// ledger states, twice and 10 s apart, that it is not connected. A writer that is frozen or cut off looks dead
     /// too, and is safely fenced.
-    #[arg(long, group = "many")]
+    #[arg(long, group = "many", conflicts_with = "accept_loss")]
     abandoned: bool,
     /// Closes all ledgers that are in recovery. Leaves open ledgers alone, and fails if one of them may be abandoned
-    #[arg(long, group = "many")]
+    #[arg(long, group = "many", conflicts_with = "accept_loss")]
     all: bool,
-    /// Limits --abandoned or --all to the ledgers of this namespace
+    /// With --accept-loss, gives up the lost entries of all ledgers that `ledger list --state lost` shows
+    ///
+    /// It lists them and prompts first. Open ones are closed, which fences their writers.
+    #[arg(long, group = "many", requires = "accept_loss", help_heading = "Data loss")]
+    lost: bool,
+    /// Limits --abandoned, --all or --lost to the ledgers of this namespace
     #[arg(long, value_name = "NAME", requires = "many", conflicts_with = "id")]
     namespace: Option<String>,
     /// Only prints the ledgers that would be recovered, and fences no writer
-    #[arg(long, conflicts_with = "accept_loss")]
+    #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     output: Output,
@@ -69,6 +75,13 @@ struct Preview<'a> {
 impl RecoverArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Self { id, abandoned, namespace, dry_run, output, accept_loss, yes, .. } = self;
+        if self.lost {
+            return RecoverLost { namespace, dry_run, yes, output }.run(client).await;
+        }
+        if dry_run && accept_loss {
+            let why = "without --yes, --accept-loss only shows what one ledger would lose: omit --dry-run";
+            return Err(CommandError::Usage(why.to_owned()));
+        }
         let Some(id) = id else {
             let selection = if abandoned { Selection::Abandoned } else { Selection::InRecovery };
             let recovery = RecoverMany { selection, namespace, dry_run, output };

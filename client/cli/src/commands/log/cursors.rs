@@ -12,7 +12,6 @@ use inkfast_protocol::log::Positions;
 use serde::Serialize;
 
 use super::restored_times;
-use super::since::describe_trimmed;
 use super::stats::{readable, scan};
 use crate::advice::for_advice;
 use crate::commands::archive::ArchiveOption;
@@ -211,11 +210,14 @@ impl Target {
                 check_past("--set", time, SystemTime::now())?;
                 note_time("--set", time);
                 let position = restored_times::position_at(client, log, archive, time).await?;
-                let trimmed = describe_trimmed(client, None, log.name(), time, position).await?;
-                if let Some(trimmed) = trimmed {
-                    let why =
-                        format!("{trimmed}; to move the cursor to the first record, pass `start`");
-                    return Err(CommandError::Failed(why));
+                // If the time leads to the first record of a trimmed log, deleted records may match it too.
+                if position > 0
+                    && let Some(first) = for_advice(log.first()).await
+                    && position <= first
+                {
+                    note(
+                        "warning: the log is trimmed, and may have had earlier records of that period",
+                    );
                 }
                 position
             }

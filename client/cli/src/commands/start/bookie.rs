@@ -201,7 +201,7 @@ impl BookieSettings {
     /// Starts the bookie, and runs it until it fails or a signal stops it.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let dirs = self.dir.clone();
-        let prepared = preparation::read(&dirs);
+        let lost_bookie = preparation::lost_bookie(&dirs);
         let group =
             self.group.as_deref().map(str::parse).transpose().map_err(CommandError::Usage)?;
         let per_name = self.max_clients_per_name.map(|limit| limit.get() as usize);
@@ -218,14 +218,14 @@ impl BookieSettings {
             max_clients: self.max_clients.map_or(default.max_clients, |limit| limit.get() as usize),
             max_clients_per_name: per_name,
             group,
-            is_rolled_back: self.rolled_back || prepared.is_rolled_back,
+            is_rolled_back: self.rolled_back,
             loss_limit: self.loss_limit.unwrap_or_default(),
             ..default
         };
         let exposure = Exposure::of_options(self.http_console, self.http_records);
         let http = http_config(self.http.as_ref(), &self.http_host, exposure)?;
         // The outer option is the flag, and the inner one is its optional value.
-        let rejoin_empty = match (&self.rejoin_empty, prepared.lost_bookie.as_deref()) {
+        let rejoin_empty = match (&self.rejoin_empty, lost_bookie.as_deref()) {
             (Some(_), _) | (None, None) => self.rejoin_empty.clone(),
             (None, Some("")) => Some(None),
             (None, Some(lost)) => Some(Some(LostBookie::parse(lost).map_err(CommandError::Usage)?)),
@@ -253,7 +253,7 @@ impl BookieSettings {
             }
         };
 
-        preparation::remove_marks(&dirs, &prepared);
+        preparation::remove_empty_marks(&dirs);
         if let Some(http) = &mut http {
             let readiness = Readiness::of_bookie(bookie.id());
             http.on_ready(metastore, &identity, readiness, Sampling::WhileVisited)?;

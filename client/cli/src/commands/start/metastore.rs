@@ -44,8 +44,8 @@ pub(crate) struct MetastoreSettings {
     advertise: Option<String>,
     /// The addresses of all members, separated by commas
     ///
-    /// An empty member joins their cluster, or waits for `inkfast metastore init`. Without this option, it creates a
-    /// new cluster at once. A member that has already joined uses them to find members that have moved.
+    /// An empty member joins their cluster, or waits for `inkfast metastore init`. A member that has already
+    /// joined uses them to find members that have moved.
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     join: Vec<String>,
     /// The certificate directory

@@ -155,6 +155,7 @@ async fn with_leader(work: impl AsyncFnOnce(MetastoreService, Consensus)) {
     let local = LocalMember {
         identity: storage.identity.clone(),
         address: LEADER_ADDRESS.into(),
+        process: Uuid::nil(),
         certificate: None,
     };
     let (service, consensus) =

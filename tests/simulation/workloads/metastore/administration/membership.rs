@@ -2,7 +2,9 @@
 //! writes, and have one voter at each address.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use inkfast_disk::Disk;
 use tokio::time::sleep;
 
 use super::{Admin, Violation};
@@ -10,6 +12,8 @@ use crate::workloads::RETRY_PAUSE;
 use crate::workloads::metastore::{leader_status, operate};
 
 const STEPS: usize = 5;
+/// An empty member would have joined in this time.
+const WAITING_TIME: Duration = Duration::from_secs(5);
 
 impl Admin<'_> {
     /// Makes every machine a voter. An earlier removal may have taken effect without a response.
@@ -60,6 +64,7 @@ impl Admin<'_> {
 
     /// Requests the removal of a member, whatever the others do. Returns whether it was removed.
     fn remove(&mut self, member: usize) -> Result<bool, Violation> {
+        self.removed.insert(member);
         let removed = self.cluster.address(member);
         let removal = self.cluster.operate(|store| operate::remove_member(store, removed));
         self.finish("a removal", removal)?;
@@ -79,10 +84,23 @@ impl Admin<'_> {
         self.finish("a list of members", is_member)
     }
 
-    /// Starts a member with an empty volume, and waits until it is the only one at its address.
+    /// Starts a member with an empty volume, removes the old one, and waits until the new one has its place.
     fn replace(&mut self, member: usize) -> Result<(), Violation> {
+        let was_member = self.is_member(member)?;
         self.cluster.replace_member(member);
+        if was_member {
+            self.cluster.run_for(WAITING_TIME);
+            if self.cluster.disk(member, 0).exists("log.redb").unwrap() {
+                return Err(
+                    "an empty member has not waited for the removal of the old one".to_owned()
+                );
+            }
+            let address = self.cluster.address(member);
+            let removal = self.cluster.operate(|store| operate::insist_on_removal(store, address));
+            self.finish("the removal of a lost member", removal)?;
+        }
         self.wait_for_voter(member)?;
+        self.removed.remove(&member);
         self.write("after a replacement", 1)
     }
 

@@ -59,10 +59,16 @@ impl RestoreArgs {
         let client = config::connect(User::Admin, config).await?;
 
         if !self.dry_run
-            && let Some(restore) = Replacement::unfinished(&client, &archive, name).await?
+            && let Some(restore) =
+                Replacement::unfinished(&client, &archive, name, self.from).await?
         {
             note(format_args!("finishing the replacement of log {name} that has begun earlier"));
+            let has_expired = restore.plan.records() == 0;
             copy(restore, &archive).await?;
+            if has_expired {
+                note(format_args!("log {name} has no record left, and accepts writers again"));
+                return Ok(());
+            }
         }
 
         let replacement = Replacement::new(&client, &archive, name, target).await;
