@@ -32,8 +32,8 @@ pub(crate) use timestamps::BookieClocks;
 
 pub use add_stream::AddEvent;
 pub(crate) use add_stream::AddSession;
-pub(crate) use connections::ReplicaEnd;
 pub use connections::{Connections, refusal, silent, unreachable};
+pub(crate) use connections::{FailureCause, ReplicaEnd};
 pub(crate) use denials::{denial, unconfirmed};
 pub(crate) use in_flight::{Charge, InFlight, InFlightBudget, InFlightPermit};
 pub use registry::Registry;
@@ -147,24 +147,29 @@ impl Bookies {
     }
 
     /// Begins to add the entries of a queue to a bookie.
+    ///
+    /// Only the newest stream takes sessions, and the streams connect in order. So no session reaches a later process of
+    /// the bookie than those that are opened after it, on which [refills](inkfast_protocol::LedgerMetadata::refill_end)
+    /// depend.
     pub(crate) fn open_session(&self, bookie: BookieId, session: AddSession<'_>) {
         // A lane is one of the parallel connections to a bookie. A ledger always uses the same one.
         let lane = self.0.connections.lane(session.request.ledger);
         let mut streams_by_connection = self.0.add_streams.lock();
         let streams = streams_by_connection.entry((bookie, lane)).or_default();
-        streams.retain(|stream| !stream.has_ended());
-        if let Some(stream) = streams.iter().find(|stream| stream.reserve_session()) {
+        if let Some(stream) = streams.last().filter(|stream| stream.reserve_session()) {
             stream.open(session);
             return;
         }
 
-        // No stream has room for the session. The new stream's backlog, the confirmed entries that it has yet to send,
+        // The new stream's backlog, the confirmed entries that it has yet to send,
         // counts towards the client's total.
         let backlog = Backlog::new(&self.0.backlog_bytes);
         let precedence = Arc::clone(&self.0.precedence);
+        let connections = self.0.connections.clone();
         let stream =
-            AddStream::start(self.0.connections.clone(), bookie, lane, backlog, precedence);
+            AddStream::start(connections, bookie, lane, backlog, precedence, streams.last());
         stream.open(session);
+        streams.retain(|stream| !stream.has_ended());
         streams.push(stream);
     }
 

@@ -164,6 +164,10 @@ impl LedgerMetadata {
     /// `resumes_at` comes from an add session between the writer and the bookie's current process; see
     /// [`Applicant`](crate::admission::Applicant). Without it, the writer or a recovery may still count an
     /// acknowledgement from the lost disk for any entry of the last fragment.
+    ///
+    /// This is safe only if the writer's sessions reach the bookie's processes in the order in which it has opened them.
+    /// Suppose that it abandons a session that resumes at 5, and the next one has the entries up to 9 confirmed. If
+    /// the first reached the rolled-back bookie afterwards, that would refill only the entries below 5.
     #[doc(hidden)]
     pub fn refill_end(&self, bookie: BookieId, resumes_at: Option<EntryId>) -> Option<EntryId> {
         // Only the last fragment can still grow. The earlier ones must always be refilled, and are all that a bookie

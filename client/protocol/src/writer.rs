@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::{
     BookieId, EntryHeader, EntryId, LedgerMetadata, LedgerState, MetadataVersion,
-    PAYLOAD_BYTES_MAX, Refusal, Run, RunBuilder, SmallQueue, Stripes, Tenure,
+    PAYLOAD_BYTES_MAX, Places, Refusal, Run, RunBuilder, SmallQueue, Stripes, Tenure,
 };
 
 use acknowledged::Acknowledged;
@@ -400,10 +400,15 @@ impl Writer {
         }
 
         let ensemble = self.metadata.last_fragment().ensemble.iter();
-        let failed_bookies = ensemble.zip(&self.places).filter_map(|(bookie, place)| {
-            let refusal = place.failure.clone()?;
-            Some((*bookie, refusal))
-        });
+        let awaited = EntryId::after(self.last_add_confirmed);
+        let write_set: Places = self.metadata.replication.write_set(awaited.get()).collect();
+        let failed_bookies =
+            ensemble.zip(&self.places).enumerate().filter_map(|(at, (bookie, place))| {
+                let is_late = write_set.contains(at) && place.acknowledged < Some(awaited);
+                let late =
+                    || Refusal::Unknown(format!("entry {awaited} was not acknowledged in time"));
+                Some((*bookie, place.failure.clone().or_else(|| is_late.then(late))?))
+            });
         let refusals = failed_bookies.collect();
 
         let error = if self.change.is_some() || self.is_preparing_change {

@@ -23,12 +23,12 @@ use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Connection, Frame, FrameBatch, FrameReceiver, FrameSender, Stream};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{SetOnce, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 
 use super::backlog::Backlog;
-use super::connections::{Connections, Lane, Traffic, refusal, unreachable};
+use super::connections::{Connections, FailureCause, Lane, Traffic, refusal, unreachable};
 use super::precedence::Precedence;
 use super::ready_list::ReadyList;
 use super::send_queue::{SendQueue, TurnLimits};
@@ -51,6 +51,9 @@ mod unacknowledged;
 const WHOLE_ENTRY_BYTES_MAX: usize = 132 << 10;
 /// A stream ends once it has had no session for this long, so that its connection can be closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A stream that follows a failed one repeats that failure if it fails within this many `add` deadlines.
+const REPETITION_DEADLINES: u32 = 3;
 
 /// A stream of adds to one bookie. Once it is dropped, the entries that wait are still sent.
 pub(super) struct AddStream(Arc<Shared>);
@@ -107,6 +110,10 @@ struct Shared {
     published_backlog: AtomicUsize,
     /// Set to end the stream because the bookie is too far behind.
     given_up: watch::Sender<bool>,
+    /// This is set once the stream has its connection, or has ended.
+    is_bound: SetOnce<()>,
+    /// When the stream was started, if the previous one has failed.
+    retried_at: Option<Instant>,
 }
 
 struct State {
@@ -144,13 +151,19 @@ enum SendStep {
 impl AddStream {
     /// Spawns the task that opens and serves a stream to a bookie. Sessions can be opened at once. `lane` selects one
     /// of the connections to the bookie, and `backlog` counts the bytes of confirmed entries that wait to be sent.
+    /// The stream connects after the `previous` one of its lane.
     pub(super) fn start(
         connections: Connections,
         bookie: BookieId,
         lane: Lane,
         backlog: Backlog,
         precedence: Arc<Precedence>,
+        previous: Option<&Self>,
     ) -> Self {
+        let has_failed = |previous: &Self| {
+            let state = previous.0.state.lock();
+            state.ended.is_some() && !state.is_closed
+        };
         let shared = Arc::new(Shared {
             connections,
             bookie,
@@ -170,8 +183,11 @@ impl AddStream {
             metrics: BookieMetrics::new(bookie),
             published_backlog: AtomicUsize::new(0),
             given_up: watch::Sender::new(false),
+            is_bound: SetOnce::new(),
+            retried_at: previous.is_some_and(has_failed).then(Instant::now),
         });
-        shared.connections.runtime().spawn(run(Arc::clone(&shared)));
+        let previous = previous.map(|previous| Arc::clone(&previous.0));
+        shared.connections.runtime().spawn(run(Arc::clone(&shared), previous));
         Self(shared)
     }
 
@@ -183,7 +199,7 @@ impl AddStream {
     pub(super) fn reserve_session(&self) -> bool {
         let mut state = self.0.state.lock();
         state.used_at = Instant::now();
-        !state.is_closed && state.sessions.has_capacity()
+        state.ended.is_none() && !state.is_closed && state.sessions.has_capacity()
     }
 
     /// Opens a session. The caller may hold the lock of the writer: no event comes from within this
@@ -243,16 +259,20 @@ impl Drop for Shared {
 }
 
 /// Serves a stream until it ends, and then ends its sessions.
-async fn run(shared: Arc<Shared>) {
+async fn run(shared: Arc<Shared>, previous: Option<Arc<Shared>>) {
+    if let Some(previous) = previous {
+        previous.is_bound.wait().await;
+    }
     let mut given_up = shared.given_up.subscribe();
     let (refusal, cause) = tokio::select! {
         end = shared.open_and_serve() => end,
         // The client gives up a stream whose backlog is too large. The wait cannot fail: `shared` owns the sender.
         _ = given_up.wait_for(|given_up| *given_up) => {
             let why = "too far behind the other bookies";
-            (Refusal::Unknown(why.to_owned()), EndCause::Bookie)
+            (Refusal::Unknown(why.to_owned()), FailureCause::RefusedOrLate)
         }
     };
+    let _ = shared.is_bound.set(());
 
     let sessions = {
         let mut state = shared.state.lock();
@@ -265,20 +285,9 @@ async fn run(shared: Arc<Shared>) {
     shared.notify_ended(sessions, &refusal, cause);
 }
 
-/// What has ended an add session.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum EndCause {
-    /// The bookie has refused, or was too slow.
-    Bookie,
-    /// The connection has failed.
-    LostConnection,
-    /// A new connection has replaced a silent one, for example after an outage of the client's own link.
-    ReplacedConnection,
-}
-
 impl Shared {
     /// Serves the stream until it has ended, and returns why.
-    async fn open_and_serve(&self) -> (Refusal, EndCause) {
+    async fn open_and_serve(&self) -> (Refusal, FailureCause) {
         let opening = async {
             let connection =
                 self.connections.connection(self.bookie, Traffic::Adds(self.lane)).await?;
@@ -287,19 +296,16 @@ impl Shared {
         };
         let (connection, stream) = match self.connections.within(self.deadline(), opening).await {
             Ok(opened) => opened,
-            Err(refusal) => return (refusal, EndCause::LostConnection),
+            Err(refusal) => return (refusal, FailureCause::Lost),
         };
+        let _ = self.is_bound.set(());
 
         let refusal = match self.serve(&connection, stream).await {
             // `serve` succeeds only if the stream has no session, or the client has dropped it.
             Ok(()) => Refusal::Unknown("the client is shutting down".to_owned()),
             Err(refusal) => refusal,
         };
-        if connection.is_closed() && self.connections.is_lane_connected(self.bookie, self.lane) {
-            (refusal, EndCause::ReplacedConnection)
-        } else {
-            (refusal, EndCause::LostConnection)
-        }
+        (refusal, FailureCause::Lost)
     }
 
     /// Sends and receives until the stream is closed and everything is sent, or until it fails.
@@ -545,21 +551,22 @@ impl Shared {
         let session = self.state.lock().sessions.end(number);
         // The bookie is informed with the next frames.
         self.ready.wake();
-        self.notify_ended(session.into_iter().collect(), refusal, EndCause::Bookie);
+        self.notify_ended(session.into_iter().collect(), refusal, FailureCause::RefusedOrLate);
     }
 
     /// Notifies sessions that were removed.
-    fn notify_ended(&self, sessions: Vec<ActiveSession>, refusal: &Refusal, cause: EndCause) {
+    fn notify_ended(&self, sessions: Vec<ActiveSession>, refusal: &Refusal, cause: FailureCause) {
         if sessions.is_empty() {
             return;
         }
 
         self.metrics.failures.increment(1);
+        let retry_time = self.deadline().saturating_mul(REPETITION_DEADLINES);
+        let is_repeated = self.retried_at.is_some_and(|at| at.elapsed() < retry_time)
+            && sessions.iter().any(ActiveSession::awaits_first_acknowledgement);
+        let cause = if is_repeated { FailureCause::Repeated } else { cause };
         // Record the failure first: a notified writer chooses another bookie at once, and must not choose this one.
-        // But a bookie that has just completed a handshake keeps its place, and gets a new session.
-        if cause != EndCause::ReplacedConnection {
-            self.connections.on_failure(self.bookie, refusal, cause == EndCause::LostConnection);
-        }
+        self.connections.on_failure(self.bookie, refusal, cause);
 
         // Collecting the callbacks drops the sessions' queues before the first event. Queued entries count in
         // the backlog, for which a writer might give up another bookie.

@@ -82,6 +82,17 @@ pub(crate) enum Traffic {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane(u64);
 
+/// How a bookie has failed.
+#[derive(Clone, Copy)]
+pub(crate) enum FailureCause {
+    /// It has refused, or was too slow.
+    RefusedOrLate,
+    /// Its connection was lost, or was replaced because it was silent. The client's own link may be the cause.
+    Lost,
+    /// It has responded after a failure, and then its entries have failed again. So its path passes only some packets.
+    Repeated,
+}
+
 /// The end of a ledger on one bookie.
 pub(crate) struct ReplicaEnd {
     /// The highest last add confirmed that the bookie knows.
@@ -301,16 +312,20 @@ impl Connections {
 
     /// Records that a bookie stopped accepting adds to a ledger. If the cause may concern all ledgers, no writer
     /// chooses the bookie until it responds to a probe. A bookie that failed although it was reachable is avoided for a
-    /// while longer. `is_lost` means that the connection was lost.
-    pub(crate) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, is_lost: bool) {
+    /// while longer.
+    pub(crate) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, cause: FailureCause) {
         // A permanent refusal, such as a fence, says nothing about the bookie's health.
         if !refusal.is_temporary() {
             return;
         }
 
-        let are_connections_silent =
-            self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent);
-        let is_unreachable = is_lost || are_connections_silent;
+        let is_unreachable = match cause {
+            FailureCause::RefusedOrLate => {
+                self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent)
+            }
+            FailureCause::Lost => true,
+            FailureCause::Repeated => false,
+        };
 
         // The result is false if the bookie is already being probed.
         let needs_probe = self.registry().on_failure(bookie, is_unreachable);
@@ -331,7 +346,7 @@ impl Connections {
         let remotes = self.remotes(bookie, Traffic::Reads);
         let is_lost = remotes.iter().all(|remote| !remote.is_connected() || remote.is_silent());
         if is_lost {
-            self.on_failure(bookie, refusal, is_lost);
+            self.on_failure(bookie, refusal, FailureCause::Lost);
         }
     }
 
@@ -362,13 +377,8 @@ impl Connections {
 
     /// Returns whether the first connection for adds to a bookie is open, and the bookie acknowledges its packets.
     pub(crate) fn is_connected(&self, bookie: BookieId) -> bool {
-        self.is_lane_connected(bookie, Lane::default())
-    }
-
-    /// Returns whether a connection for adds is open, and the bookie acknowledges its packets.
-    pub(super) fn is_lane_connected(&self, bookie: BookieId, lane: Lane) -> bool {
         let remotes = self.0.remotes.lock();
-        let known = remotes.get(&(bookie, Traffic::Adds(lane)));
+        let known = remotes.get(&(bookie, Traffic::Adds(Lane::default())));
         known.is_some_and(|known| known.remote.is_connected() && !known.remote.is_silent())
     }
 

@@ -4,6 +4,7 @@
 //! last known registrations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -62,10 +63,13 @@ pub(super) struct SilenceMark {
 }
 
 struct Failure {
-    /// When the bookie failed, or responded again. While it rests, the end of its rest.
-    at: Instant,
-    /// Whether it has not responded to a probe since then.
+    /// When the bookie last responded after a failure of its own. While it rests, the end of its rest.
+    ended_at: Option<Instant>,
+    /// Whether it has not responded to a probe since its last failure.
     is_unresponsive: bool,
+    /// Whether that failure is known not to be one of the client's link: the bookie was reachable, or
+    /// [silent](Registry::mark_silent).
+    is_own: bool,
     rest: Avoidance,
 }
 
@@ -141,7 +145,10 @@ impl Registry {
 
     /// Notes that a bookie acknowledges no packets while others respond, and notifies the writers.
     pub(super) fn mark_silent(&self, bookie: BookieId) -> SilenceMark {
-        self.0.update(|state| *state.silent.entry(bookie).or_default() += 1);
+        self.0.update(|state| {
+            *state.silent.entry(bookie).or_default() += 1;
+            state.failures.entry(bookie).and_modify(|it| it.is_own |= it.is_unresponsive);
+        });
         SilenceMark { registry: self.clone(), bookie }
     }
 
@@ -155,6 +162,12 @@ impl Registry {
         let mut changes = self.changes();
         // The channel cannot close, because `self` has its sender.
         while !self.is_silent(bookie) && changes.changed().await.is_ok() {}
+    }
+
+    /// Waits while a registered bookie is unresponsive, and the cause may be the client's own link.
+    pub(crate) async fn until_judged(&self, bookie: BookieId) {
+        let mut changes = self.changes();
+        while self.0.state.lock().is_in_doubt(bookie) && changes.changed().await.is_ok() {}
     }
 
     /// Returns the places of an ensemble whose bookies are [silent](Self::mark_silent).
@@ -229,21 +242,22 @@ impl Registry {
     /// Returns whether the caller is to probe it, and to call [`on_response`](Self::on_response) when
     /// it answers.
     pub(super) fn on_failure(&self, bookie: BookieId, is_unreachable: bool) -> bool {
-        let now = Instant::now();
         let mut state = self.0.state.lock();
+        let is_own = !is_unreachable || state.silent.contains_key(&bookie);
         state.failures.retain(|_, failure| failure.is_recent());
         let failure = state.failures.entry(bookie).or_insert_with(|| Failure {
-            at: now,
+            ended_at: None,
             is_unresponsive: false,
+            is_own: false,
             rest: Avoidance::new(REST),
         });
+        failure.is_own |= is_own;
 
         // An unresponsive bookie is already being probed.
         if failure.is_unresponsive {
             return false;
         }
         failure.is_unresponsive = true;
-        failure.at = now;
         if !is_unreachable {
             failure.rest.repeat();
         }
@@ -254,17 +268,21 @@ impl Registry {
     /// writers are notified now, and the caller is to [`notify`](Self::notify) them again at that time.
     ///
     /// A rest is the time for which writers avoid a bookie that was too slow. The failure counts as recent for
-    /// `FAILED_LATELY` from now or from the end of the rest, whichever is later.
+    /// `FAILED_LATELY` from now or from the end of the rest, whichever is later. One that may have been an outage of the
+    /// client's link leaves no trace.
     pub(super) fn on_response(&self, bookie: BookieId) -> Instant {
         let now = Instant::now();
         let mut state = self.0.state.lock();
-        let rests_until = state.failures.get_mut(&bookie).map_or(now, |failure| {
+        let mut rests_until = now;
+        if let Some(failure) = state.failures.get_mut(&bookie) {
             failure.is_unresponsive = false;
-            failure.at = now.max(failure.rest.until());
-            failure.rest.until()
-        });
-        if state.running.contains_key(&bookie) {
-            state.begin_probation(bookie);
+            rests_until = failure.rest.until();
+            if mem::take(&mut failure.is_own) {
+                failure.ended_at = Some(now.max(rests_until));
+                if state.running.contains_key(&bookie) {
+                    state.begin_probation(bookie);
+                }
+            }
         }
         drop(state);
 
@@ -337,6 +355,12 @@ impl State {
         self.running.contains_key(&bookie) && !is_unresponsive && !self.silent.contains_key(&bookie)
     }
 
+    fn is_in_doubt(&self, bookie: BookieId) -> bool {
+        let failure = self.failures.get(&bookie);
+        self.running.contains_key(&bookie)
+            && failure.is_some_and(|failure| failure.is_unresponsive && !failure.is_own)
+    }
+
     /// Describes a bookie for placement; none if it is read-only.
     fn candidate(&self, bookie: BookieId, registration: &Registration) -> Option<Candidate> {
         if registration.read_only.is_some() {
@@ -354,7 +378,7 @@ impl State {
 
 impl Failure {
     fn is_recent(&self) -> bool {
-        self.is_unresponsive || self.at.elapsed() < FAILED_LATELY
+        self.is_unresponsive || self.ended_at.is_some_and(|at| at.elapsed() < FAILED_LATELY)
     }
 }
 
@@ -435,6 +459,7 @@ mod tests {
             let process = format!("{:?}", processes.next());
             let registration = Registration { process, ..Registration::default() };
             registry.on_failure(BOOKIE, true);
+            drop(registry.mark_silent(BOOKIE));
             registry.0.update(|state| state.register([(BOOKIE, Some(registration))]));
             registry.on_response(BOOKIE);
             advance(Duration::from_secs(seconds)).await;
@@ -484,12 +509,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_unreachable_bookie_does_not_rest_once_it_answers() {
+    async fn an_unreachable_bookie_does_not_rest_and_is_blamed_only_if_others_have_responded() {
         let registry = Registry::start(Catalog::new(Arc::new(MemoryMetastore::new())));
-        assert!(registry.on_failure(BOOKIE, true));
-        assert!(!registry.on_failure(BOOKIE, true), "it is probed already");
-        assert_eq!(registry.on_response(BOOKIE), Instant::now());
-        let candidate = &registry.candidates_of([(BOOKIE, &Registration::default())])[0];
-        assert!(candidate.failed_lately && !candidate.is_resting);
+        for is_silent in [false, true] {
+            assert!(registry.on_failure(BOOKIE, true));
+            assert!(!registry.on_failure(BOOKIE, true), "it is probed already");
+            drop(is_silent.then(|| registry.mark_silent(BOOKIE)));
+            assert_eq!(registry.on_response(BOOKIE), Instant::now());
+            let candidate = &registry.candidates_of([(BOOKIE, &Registration::default())])[0];
+            assert_eq!((candidate.failed_lately, candidate.is_resting), (is_silent, false));
+        }
     }
 }

@@ -129,6 +129,50 @@ async fn consecutive_entries_are_sent_as_one_run() {
     assert_eq!(inkfast_protocol::Run::decode(body).unwrap().count(), 5);
 }
 
+/// Passes on the number of the stream in which a session begins or ends, and the ledger of one that begins.
+#[derive(Clone)]
+struct SessionRecorder(Arc<AtomicU32>, mpsc::UnboundedSender<(u32, Option<u64>)>);
+
+impl Service for SessionRecorder {
+    async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
+        let number = self.0.fetch_add(1, Ordering::Relaxed);
+        while let Ok(Some(frame)) = stream.receiver.next().await {
+            let ledger = match frame.kind {
+                kind::OPEN_SESSION => Some(frame.decode::<OpenSession>().unwrap().ledger),
+                kind::CLOSE_SESSION => None,
+                _ => continue,
+            };
+            let _ = self.1.send((number, ledger));
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_session_goes_to_an_earlier_stream_than_the_one_before_it() {
+    let (sender, mut frames) = mpsc::unbounded_channel();
+    let budgets = Budgets::default().with_connections(NonZeroU8::MIN);
+    let bookie = SessionRecorder(Arc::default(), sender);
+    let (bookies, _catalog) = test_bookie::start(bookie, Deadlines::default(), budgets).await;
+    let open = |ledger| {
+        let request = OpenSession { ledger, ..OpenSession::default() };
+        bookies.write_back(test_bookie::BOOKIE, request, drop)
+    };
+    let mut stream_of = async |ledger| loop {
+        let (stream, found) = timeout(PATIENCE, frames.recv()).await.unwrap().unwrap();
+        if found == ledger {
+            return stream;
+        }
+    };
+
+    // In tests, a stream has three sessions.
+    let mut queues = Vec::from_iter((0..4).map(open));
+    let second = stream_of(Some(3)).await;
+    queues.remove(0);
+    assert_ne!(stream_of(None).await, second);
+    queues.push(open(4));
+    assert_eq!(stream_of(Some(4)).await, second);
+}
+
 /// A bookie that reports the peer of each stream. The streams of one connection have the same.
 #[derive(Clone)]
 struct ReportingBookie(mpsc::Sender<Arc<Peer>>);

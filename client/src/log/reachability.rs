@@ -8,7 +8,7 @@ use inkfast_protocol::{BookieId, Places};
 use tokio::time::{Duration, timeout};
 
 use crate::Error;
-use crate::bookies::Connections;
+use crate::bookies::{Connections, FailureCause};
 use crate::client::PreparedLedger;
 use crate::placement::{Candidate, Rule};
 
@@ -110,8 +110,7 @@ async fn reach(
         "this client reaches too few bookies to write: check them, and the network path to them"
             .to_owned();
     for (bookie, refusal) in failures {
-        let is_lost = true;
-        connections.on_failure(bookie, &refusal, is_lost);
+        connections.on_failure(bookie, &refusal, FailureCause::Lost);
         message = format!("{message}; bookie {bookie}: {refusal}");
     }
     Err(Error::NotEnoughBookies(message))

@@ -16,6 +16,7 @@ pub(super) struct BadLinks {
 impl BadLinks {
     pub(super) fn new(random: &mut Rng, shape: &Shape) -> Self {
         let faults = LinkFaults {
+            data_bytes_max: None,
             is_cut: false,
             lost_per_mille: [0, 0, 10, 100, 300][random.usize(..5)],
             duplicated_per_mille: [0, 0, 10, 300][random.usize(..4)],

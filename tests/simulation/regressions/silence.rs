@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use inkfast::ledger::LedgerId;
-use inkfast::{Error, Replication};
+use inkfast::ledger::{CreateOptions, LedgerId, LedgerWriter};
+use inkfast::{Deadlines, Error, Replication};
 use inkfast_control::audit::audited_bookies;
 
 use super::open_ends::set_disk_latency;
@@ -111,6 +111,54 @@ fn slow_disks_and_a_bad_link_change_no_ensemble() {
         }
         assert_eq!(fragment_count(&mut scenario, writer, ledger), 1);
     });
+}
+
+#[test]
+fn long_outages_of_the_writers_link_change_no_ensemble() {
+    simulate("regressions::silence::long_outages_of_the_writers_link_change_no_ensemble", || {
+        let (mut scenario, [writer]) = Scenario::start(6);
+        let ledgers =
+            [striped(), Replication::DEFAULT].map(|it| scenario.create_ledger(writer, it));
+        let servers = scenario.cluster.shape.servers();
+        for outage_ms in (2000..=12_000).step_by(470) {
+            servers.clone().for_each(|server| scenario.cut(writer, server, true));
+            let appends = ledgers.map(|ledger| scenario.begin_append(ledger, 3));
+            scenario.cluster.run_for(Duration::from_millis(outage_ms));
+            servers.clone().for_each(|server| scenario.cut(writer, server, false));
+            appends.into_iter().for_each(|appends| scenario.finish(appends).unwrap());
+            scenario.run_for(2);
+        }
+        assert_eq!(ledgers.map(|ledger| fragment_count(&mut scenario, writer, ledger)), [1, 1]);
+    });
+}
+
+#[test]
+fn a_bookie_is_replaced_if_its_path_passes_only_small_packets() {
+    let test = "regressions::silence::a_bookie_is_replaced_if_its_path_passes_only_small_packets";
+    simulate(test, || {
+        let (mut scenario, [writer]) = Scenario::start(4);
+        let client = scenario.client(writer);
+        let options = CreateOptions::default().with_replication(striped());
+        let created = scenario.begin(writer, async move {
+            let ledger = client.create_ledger(options).await.unwrap();
+            append_large_entries(&ledger).await;
+            ledger
+        });
+        let ledger = scenario.finish(created);
+        let [_, bookie, _] = scenario.ensemble(writer, ledger.id());
+        scenario.cluster.change_link(writer, bookie, |link| link.data_bytes_max = Some(1000));
+
+        let began = elapsed();
+        let appends = scenario.begin(writer, async move { append_large_entries(&ledger).await });
+        scenario.finish(appends);
+        assert!(elapsed() - began <= Deadlines::default().add, "{:?}", elapsed() - began);
+    });
+}
+
+async fn append_large_entries(ledger: &LedgerWriter) {
+    for _ in 0..3 {
+        ledger.append(vec![0; 256 << 10]).await.unwrap().await.unwrap();
+    }
 }
 
 #[test]

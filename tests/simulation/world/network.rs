@@ -49,6 +49,8 @@ struct State {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LinkFaults {
     pub(crate) is_cut: bool,
+    /// The link drops datagrams over this size, except those of handshakes.
+    pub(crate) data_bytes_max: Option<usize>,
     pub(crate) lost_per_mille: u16,
     pub(crate) duplicated_per_mille: u16,
     /// How much longer all datagrams take.
@@ -282,7 +284,10 @@ impl State {
         }
         let link = (datagram.from.ip(), datagram.to.ip());
         let faults = self.links.get(&link).copied().unwrap_or_default();
-        if faults.is_cut || self.random.u16(..1000) < faults.lost_per_mille {
+        // The first bit of a QUIC packet is set in a handshake.
+        let is_data = datagram.contents.first().is_some_and(|first| first & 0x80 == 0);
+        let is_too_large = is_data && faults.data_bytes_max.is_some_and(|max| bytes > max);
+        if faults.is_cut || is_too_large || self.random.u16(..1000) < faults.lost_per_mille {
             return;
         }
         let queue = self.queues.entry(link).or_default();

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::messages::SegmentLabel;
-use inkfast_protocol::prefetch::Footprint;
+
 use inkfast_protocol::writer::{WriteError, Writer, WriterAction};
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, VersionedLedger,
@@ -21,11 +21,13 @@ use tokio::time::Instant;
 
 use self::appends::Appends;
 use self::ending::Ending;
+use self::group::Group;
 use self::replacements::{Replacements, failed_places};
 use self::sessions::Sessions;
 use self::spreading::Spreading;
 use self::status::Counts;
 use self::succession::Succession;
+use self::undated::Undated;
 use super::confirmations::Confirmations;
 use super::timers::{Overdue, Timers, Waiting};
 use crate::Error;
@@ -39,6 +41,8 @@ use crate::warnings::{Cause, warn_once};
 pub(crate) struct WriterDriver {
     writer: Writer,
     appends: Appends,
+    group: Option<Group>,
+    undated: Undated,
     sessions: Sessions,
     replacements: Replacements,
     spreading: Spreading,
@@ -94,6 +98,8 @@ impl WriterDriver {
             Mutex::new(Self {
                 writer: if succession.is_some() { writer.with_successors() } else { writer },
                 appends: Appends::new(confirmations, bookies.in_flight_budget()),
+                group: None,
+                undated: Undated::default(),
                 sessions,
                 replacements: Replacements::default(),
                 spreading: Spreading::default(),
@@ -173,7 +179,7 @@ impl WriterDriver {
             }
         }
 
-        if !self.appends.in_flight.is_empty() {
+        if !self.appends.are_confirmed() {
             self.check_link();
             match self.timers.check_overdue(now) {
                 // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
@@ -187,7 +193,7 @@ impl WriterDriver {
         self.open_all_sessions();
         let waiting = self.waiting();
         let at =
-            self.timers.end_run(now, waiting).into_iter().chain(self.spreading.review_at).min();
+            self.timers.end_run(now, waiting).into_iter().chain(self.spreading.review_at()).min();
         NextRun { at, needs_bookies: self.writer.is_choosing() || waiting.has_unconfirmed }
     }
 
@@ -202,7 +208,7 @@ impl WriterDriver {
                 }
                 WriterAction::SendConfirmed { places, .. } => {
                     self.open_sessions(places.iter());
-                    self.sessions.send_queue.announce_confirmed(places);
+                    self.sessions.queue().announce_confirmed(places);
                 }
                 WriterAction::Confirm(entry) => self.confirm(entry),
                 WriterAction::Fail(error) => self.fail(error),
@@ -234,15 +240,14 @@ impl WriterDriver {
 
     /// Prefetches the parts that the driver shares with callers and streams.
     fn prefetch_parts(&self) {
-        self.appends.in_flight.budget().prefetch();
-        self.sessions.send_queue.prefetch();
-        self.appends.confirmations.prefetch();
-        Footprint::of(&*self.ending.changed).prefetch();
+        self.appends.prefetch();
+        self.sessions.queue().prefetch();
+        self.ending.prefetch();
     }
 
     fn waiting(&self) -> Waiting {
         Waiting {
-            has_unconfirmed: !self.appends.in_flight.is_empty(),
+            has_unconfirmed: !self.appends.are_confirmed(),
             has_unsent_confirmed: self.writer.has_unsent_confirmed(),
             is_followed: self.sessions.is_followed(),
         }
@@ -274,7 +279,7 @@ impl Drop for WriterDriver {
         // The queue then closes, and sends the last add confirmed behind them.
         self.writer.flush();
         while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
-            self.sessions.send_queue.push(&run, places);
+            self.sessions.queue().push(&run, places);
         }
     }
 }

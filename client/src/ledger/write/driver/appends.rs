@@ -3,14 +3,14 @@
 
 use std::ops::Range;
 
-use inkfast_protocol::EntryId;
+use inkfast_protocol::{BookieId, EntryId};
 use tracing::Span;
 
 use super::WriterDriver;
-use super::group::{Group, Sending};
+use super::group::Sending;
 use crate::Error;
 use crate::bookies::{Charge, InFlight, InFlightBudget};
-use crate::ledger::write::confirmations::{Confirmations, PendingAppend};
+use crate::ledger::write::confirmations::{Confirmations, Outcome, PendingAppend};
 
 /// With fewer entries in flight, an append is sent by its caller. Otherwise it is staged, and the writer's task
 /// sends it as soon as that runs, together with all that were appended meanwhile.
@@ -19,14 +19,11 @@ const STAGED_FROM: usize = 4;
 /// The appends that wait for their outcome. They outlast a ledger if the writer continues in a successor.
 pub(super) struct Appends {
     /// The position of the next append.
-    pub(super) next: u64,
+    next: u64,
     /// The part of the budget that each one uses, and its age.
-    pub(super) in_flight: InFlight,
+    in_flight: InFlight,
     /// The callers' futures.
-    pub(super) confirmations: Confirmations,
-    pub(super) group: Option<Group>,
-    /// The payloads of the newest entries, which wait for their [timestamp](super::undated). `in_flight` counts them.
-    pub(super) undated: Vec<Vec<u8>>,
+    confirmations: Confirmations,
 }
 
 impl Appends {
@@ -35,9 +32,62 @@ impl Appends {
             next: confirmations.position(EntryId::FIRST),
             in_flight: InFlight::new(budget),
             confirmations,
-            group: None,
-            undated: Vec::new(),
         }
+    }
+
+    /// Returns whether no append is in flight.
+    pub(super) fn are_confirmed(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    pub(super) const fn in_flight(&self) -> &InFlight {
+        &self.in_flight
+    }
+
+    /// Returns the position of an entry of the current ledger.
+    pub(super) const fn position(&self, entry: EntryId) -> u64 {
+        self.confirmations.position(entry)
+    }
+
+    /// Returns the entry that the next append gets in the current ledger.
+    pub(super) const fn next_entry(&self) -> EntryId {
+        EntryId::new(self.next - self.position(EntryId::FIRST))
+    }
+
+    /// Returns the charge of an append that was not begun to the budget.
+    pub(super) fn refund(&mut self, charge: Charge) {
+        self.in_flight.refund(charge);
+    }
+
+    /// Notes which bookie has acknowledged some entries, for their spans.
+    pub(super) fn on_added(&mut self, first: EntryId, last: EntryId, bookie: BookieId) {
+        self.confirmations.on_added(first, last, bookie);
+    }
+
+    /// Continues in a successor, whose first entry has this position.
+    pub(super) fn continue_at(&mut self, first_position: u64) {
+        self.confirmations.continue_at(first_position);
+    }
+
+    /// Frees the budget of the unconfirmed appends, and fails the callers that wait for room in it.
+    pub(super) fn release_budget(&mut self) {
+        self.in_flight.clear();
+        self.in_flight.budget().close();
+    }
+
+    /// Tells the unconfirmed appends their outcome.
+    pub(super) fn end(&mut self, outcome: Outcome) {
+        self.confirmations.end(outcome);
+    }
+
+    /// Tells the unconfirmed appends that nobody will determine their outcome.
+    pub(super) fn end_as_dropped(&mut self) {
+        self.confirmations.end_as_dropped();
+    }
+
+    pub(super) fn prefetch(&self) {
+        self.in_flight.budget().prefetch();
+        self.confirmations.prefetch();
     }
 }
 
@@ -96,7 +146,7 @@ impl WriterDriver {
     /// Sends the entry that was just staged, or leaves that to whoever sends the entries that follow it.
     #[inline]
     fn send_staged(&mut self, earlier_count: usize, joins_staged: bool) {
-        if self.appends.group.is_some() {
+        if self.group.is_some() {
             // The confirmation of the entries before the group sends this one.
         } else if earlier_count < STAGED_FROM {
             self.writer.flush();
@@ -118,7 +168,7 @@ impl WriterDriver {
         let appended_at = self.appends.in_flight.keep_newest(still_unconfirmed);
 
         // Confirmed entries that are still queued for a slow bookie become backlog, which has its own budget.
-        self.sessions.send_queue.confirm(up_to);
+        self.sessions.queue().confirm(up_to);
         self.bookies.bound_backlog();
         self.appends.confirmations.confirm(up_to);
         let confirmed_at = self.timers.on_confirm();
@@ -128,19 +178,16 @@ impl WriterDriver {
         }
 
         self.send_group_if_due();
-        self.ending.changed.notify_waiters();
+        self.ending.notify();
         self.request_successor_if_full();
     }
 
     /// Returns the bytes of the appended entries. Once the writer has failed, only the confirmed ones count.
     pub(in crate::ledger::write) fn length(&self) -> u64 {
-        match self.ending.failure {
-            Some(_) => self.writer.confirmed_length(),
-            None => {
-                let undated_bytes: usize = self.appends.undated.iter().map(Vec::len).sum();
-                self.writer.appended_length() + undated_bytes as u64
-            }
+        if self.ending.has_failed() {
+            return self.writer.confirmed_length();
         }
+        self.writer.appended_length() + self.undated.bytes()
     }
 
     /// Returns the position of the next append.

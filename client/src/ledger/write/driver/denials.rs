@@ -29,7 +29,7 @@ impl WriterDriver {
         self.deny(error.clone());
         self.on_event(|writer| writer.on_metastore_error(error.to_string()));
         // If a close has failed, report the denial as its cause, unless the close may have taken effect.
-        if let Some(Err(_)) = self.ending.closed {
+        if let Some(Err(_)) = self.closed() {
             let error = if may_be_changed { self.error(WriteError::CloseUnknown) } else { error };
             self.end(Err(error));
         }

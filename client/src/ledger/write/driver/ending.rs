@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use inkfast_protocol::EntryId;
+use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
 use tokio::sync::Notify;
 
@@ -13,18 +14,41 @@ use crate::Error;
 #[derive(Default)]
 pub(super) struct Ending {
     /// Why the writer can only close.
-    pub(super) failure: Option<Error>,
+    failure: Option<Error>,
     /// How the close ended.
-    pub(super) closed: Option<Result<Option<EntryId>, Error>>,
+    closed: Option<Result<Option<EntryId>, Error>>,
     /// Whether the warning that the writer is abandoned with unconfirmed records was logged.
     has_warned: bool,
     /// This is notified when an entry is confirmed, and when the writer fails or is closed.
-    pub(super) changed: Arc<Notify>,
+    changed: Arc<Notify>,
     /// This is notified when the writer fails.
     failed: Arc<Notify>,
 }
 
+impl Ending {
+    pub(super) const fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Wakes the callers that wait for a confirmation or an outcome.
+    pub(super) fn notify(&self) {
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn prefetch(&self) {
+        Footprint::of(&*self.changed).prefetch();
+    }
+}
+
 impl WriterDriver {
+    /// Adds to the reason of the failure why the outcome of the entries is not known.
+    pub(crate) fn note_unsettled(&mut self, error: &Error) {
+        if let Some(Error::WriterEnded { why, .. }) = &mut self.ending.failure {
+            why.push_str("; the outcome of the last records is unknown: ");
+            why.push_str(&error.to_string());
+        }
+    }
+
     /// Begins to close the ledger. [`closed`](Self::closed) returns the outcome once there is one.
     pub(in crate::ledger::write) fn close(&mut self) {
         // If an earlier close has failed with a retryable error, continue that close.
@@ -41,7 +65,7 @@ impl WriterDriver {
 
     /// Warns if a close is about to fail appends, because its caller gets no error for them.
     pub(in crate::ledger::write) fn warn_of_appends_failed_by_close(&self) {
-        let entries = self.appends.next - self.confirmed();
+        let entries = self.next() - self.confirmed();
         // If the writer has failed already, so have its appends. An owner that supplies successors flushes first.
         if entries > 0 && self.ending.failure.is_none() && self.succession.is_none() {
             let ledger = self.ledger();
@@ -69,26 +93,25 @@ impl WriterDriver {
             error => error,
         };
 
-        let has_entries_in_doubt = self.succession.is_none() && !self.appends.in_flight.is_empty();
+        let has_entries_in_doubt = self.succession.is_none() && !self.appends.are_confirmed();
         let in_doubt = error.clone().with_entries_in_doubt();
         // After the end of the runtime, later calls do not begin at all.
         let is_later_call_in_doubt =
             has_entries_in_doubt && !matches!(error, Error::RuntimeEnded { .. });
         let error = if is_later_call_in_doubt { in_doubt.clone() } else { error };
 
-        self.appends.in_flight.clear();
         if let Some(succession) = &self.succession {
             // The owner determines the outcome of each unconfirmed append.
             succession.wake_owner();
         } else {
-            self.appends.confirmations.end(Box::new(move |_| Err(in_doubt.clone())));
+            self.appends.end(Box::new(move |_| Err(in_doubt.clone())));
         }
 
-        self.sessions.send_queue.close_at_confirmed();
+        self.sessions.queue().close_at_confirmed();
         self.ending.failure = Some(error);
         self.ending.changed.notify_waiters();
         self.ending.failed.notify_waiters();
-        self.appends.in_flight.budget().close();
+        self.appends.release_budget();
     }
 
     pub(super) fn end(&mut self, outcome: Result<Option<EntryId>, Error>) {
@@ -109,13 +132,13 @@ impl WriterDriver {
         self.warn_of_unconfirmed();
         self.writer.detach();
         self.abandon(Error::RuntimeEnded { begun: false });
-        self.appends.confirmations.end_as_dropped();
+        self.appends.end_as_dropped();
         self.ending.changed.notify_waiters();
     }
 
     /// Warns, once, that the writer is abandoned while some of its records have no outcome.
     pub(crate) fn warn_of_unconfirmed(&mut self) {
-        let unconfirmed = self.confirmed()..self.appends.next;
+        let unconfirmed = self.confirmed()..self.next();
         let has_pending = self.outcome(unconfirmed.clone()).is_none();
         if has_pending && !self.ending.has_warned {
             self.ending.has_warned = true;

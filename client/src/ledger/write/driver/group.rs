@@ -37,7 +37,7 @@ impl WriterDriver {
         if sending == Sending::Prompt || is_alone {
             return self.send_group();
         }
-        let group = self.appends.group.get_or_insert(Group { first_position: position, bytes: 0 });
+        let group = self.group.get_or_insert(Group { first_position: position, bytes: 0 });
         group.bytes += bytes;
         if group.bytes >= GROUP_BYTES_MAX {
             self.send_group();
@@ -46,28 +46,27 @@ impl WriterDriver {
 
     /// Sends the group if all records before it are confirmed.
     pub(super) fn send_group_if_due(&mut self) {
-        if self.appends.group.as_ref().is_some_and(|group| self.confirmed() >= group.first_position)
-        {
+        if self.group.as_ref().is_some_and(|group| self.confirmed() >= group.first_position) {
             self.send_group();
         }
     }
 
     /// Puts a run into the send queue, and wakes the add sessions unless the whole run belongs to the group.
     pub(super) fn queue_run(&self, run: &Run, places: Places) {
-        if let Some(group) = &self.appends.group
-            && self.appends.confirmations.position(run.first()) >= group.first_position
+        if let Some(group) = &self.group
+            && self.appends.position(run.first()) >= group.first_position
         {
-            self.sessions.send_queue.push_without_waking(run, places);
+            self.sessions.queue().push_without_waking(run, places);
         } else {
-            self.sessions.send_queue.push(run, places);
+            self.sessions.queue().push(run, places);
         }
     }
 
     /// Sends the group, if there is one. The caller must run the writer's actions afterwards.
     pub(super) fn send_group(&mut self) {
-        if self.appends.group.take().is_some() {
+        if self.group.take().is_some() {
             self.writer.flush();
-            self.sessions.send_queue.wake();
+            self.sessions.queue().wake();
         }
     }
 }

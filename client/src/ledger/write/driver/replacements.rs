@@ -2,17 +2,21 @@
 //!
 //! An ensemble change discards the old bookie until the metastore has decided it. So a replacement begins only right
 //! after the metastore has committed an empty transaction. Until then, the old bookie can return to its place.
+//!
+//! After an outage of the client's own link, the metastore may respond a moment before the old bookies do. So the
+//! replacement also waits until each of them has responded, or has turned out to be silent while others respond.
 
 use std::collections::BTreeMap;
 use std::mem;
 
+use futures::future::join_all;
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::{BookieId, LedgerMetadata, Places, Refusal};
 
 use super::WriterDriver;
 use crate::Error;
-use crate::bookies::{Bookies, silent};
+use crate::bookies::{Bookies, FailureCause, silent};
 use crate::placement::{self, Purpose, Rule, Vacancies};
 use crate::warnings::{Cause, warn_once};
 
@@ -20,11 +24,23 @@ use crate::warnings::{Cause, warn_once};
 #[derive(Default)]
 pub(super) struct Replacements {
     /// The process of each bookie that has refused the ledger permanently.
-    pub(super) refused_by: BTreeMap<BookieId, String>,
+    refused_by: BTreeMap<BookieId, String>,
     /// Whether to choose bookies for the vacant places again, because the candidates may have changed.
     must_choose: bool,
     /// The places that were [blocking](WriterDriver::blocking_places) when the timers last ran.
     blocking: Places,
+}
+
+impl Replacements {
+    /// Notes that a process of a bookie refuses the ledger permanently. The bookie can be chosen again after its restart.
+    pub(super) fn on_permanent_refusal(&mut self, bookie: BookieId, process: String) {
+        self.refused_by.insert(bookie, process);
+    }
+
+    /// Forgets the refusals of the previous ledger.
+    pub(super) fn on_successor(&mut self) {
+        self.refused_by.clear();
+    }
 }
 
 impl WriterDriver {
@@ -79,11 +95,11 @@ impl WriterDriver {
         self.writer.prepare_change();
 
         let driver = self.this.clone();
-        let catalog = self.bookies.connections().catalog().clone();
+        let connections = self.bookies.connections().clone();
         self.bookies.connections().runtime().spawn(async move {
             let mut backoff = METASTORE_BACKOFF;
-            loop {
-                let outcome = catalog.check_commits().await;
+            let vacant_bookies = loop {
+                let outcome = connections.catalog().check_commits().await;
                 let Some(driver) = driver.upgrade() else { return };
                 match outcome {
                     Err(error)
@@ -93,12 +109,24 @@ impl WriterDriver {
                         driver.lock().warn_of_waiting_change(&error.into());
                     }
                     // The change itself reports any other error.
-                    _ => return driver.lock().change_ensemble(),
+                    _ => break driver.lock().vacant_bookies(),
                 }
                 drop(driver);
                 backoff.wait().await;
+            };
+
+            let registry = connections.registry();
+            let judged = join_all(vacant_bookies.into_iter().map(|it| registry.until_judged(it)));
+            connections.clock().timeout(connections.deadlines().add, judged).await;
+            if let Some(driver) = driver.upgrade() {
+                driver.lock().change_ensemble();
             }
         });
+    }
+
+    fn vacant_bookies(&self) -> Vec<BookieId> {
+        let ensemble = &self.writer.metadata().last_fragment().ensemble;
+        self.writer.vacant_places().iter().map(|place| ensemble[place]).collect()
     }
 
     fn warn_of_waiting_change(&self, error: &Error) {
@@ -115,8 +143,7 @@ impl WriterDriver {
         let chosen = self.choose_bookies(blocking);
         for place in blocking.iter().filter(|place| chosen.contains_key(place)) {
             let bookie = self.writer.metadata().last_fragment().ensemble[place];
-            let is_lost = true;
-            self.bookies.connections().on_failure(bookie, &silent(), is_lost);
+            self.bookies.connections().on_failure(bookie, &silent(), FailureCause::Lost);
             self.count_failure(bookie, &silent());
         }
 
@@ -126,7 +153,7 @@ impl WriterDriver {
 
     /// Returns the places whose bookies are silent, if entries wait that cannot be confirmed without them.
     fn blocking_places(&self) -> Places {
-        if self.appends.in_flight.is_empty() || !self.may_change_voluntarily() {
+        if self.appends.are_confirmed() || !self.may_change_voluntarily() {
             return Places::default();
         }
         let metadata = self.writer.metadata();

@@ -17,9 +17,9 @@ use crate::warnings::{Cause, warn_once};
 /// The add sessions of the current ledger.
 pub(super) struct Sessions {
     /// The entries that the sessions have yet to send.
-    pub(super) send_queue: SendQueue,
+    send_queue: SendQueue,
     /// The tenure of each place's add session; none before the first entry.
-    pub(super) tenures: ByPlace<Option<Tenure>>,
+    tenures: ByPlace<Option<Tenure>>,
     /// The places whose last acknowledgement said that a tail follows the ledger.
     followed: Places,
     /// What the ledger's owner adds to the label that the bookies store.
@@ -56,6 +56,11 @@ impl Sessions {
         self.tenures = ByPlace::from_elem(None, replication.ensemble());
         self.label = label;
         self.era = bookies.connections().catalog().latest_era();
+    }
+
+    /// Returns the entries that the sessions have yet to send.
+    pub(super) const fn queue(&self) -> &SendQueue {
+        &self.send_queue
     }
 
     /// Returns whether a bookie has said that a tail follows the ledger.
@@ -133,11 +138,11 @@ impl WriterDriver {
     ) {
         match event {
             AddEvent::Added { first, last, is_followed } => {
-                if !self.appends.in_flight.is_empty() {
+                if !self.appends.are_confirmed() {
                     self.prefetch_parts();
                 }
                 let confirmed_before = self.last_add_confirmed();
-                self.appends.confirmations.on_added(first, last, bookie);
+                self.appends.on_added(first, last, bookie);
                 self.writer.on_added(place, tenure, first, last);
                 let replication = self.writer.metadata().replication;
                 let needs_all = replication.ack_quorum() == replication.write_quorum();
@@ -166,11 +171,9 @@ impl WriterDriver {
 
                 self.count_failure(bookie, &refusal);
                 if !refusal.is_temporary() {
-                    // The process is recorded, so that the bookie can be chosen again once it has restarted.
                     let registration = self.bookies.connections().registry().registration(bookie);
-                    self.replacements
-                        .refused_by
-                        .insert(bookie, registration.unwrap_or_default().process);
+                    let process = registration.unwrap_or_default().process;
+                    self.replacements.on_permanent_refusal(bookie, process);
                 }
                 self.writer.on_refused(place, tenure, refusal);
                 // Choose again for all vacant places: without this bookie, an ack quorum may need one that is resting.
@@ -182,10 +185,7 @@ impl WriterDriver {
 
     /// Counts a bookie's failure, and logs its cause. A takeover or a deletion is normal, and needs no warning.
     pub(super) fn count_failure(&mut self, bookie: BookieId, refusal: &Refusal) {
-        self.counts.bookie_failures += 1;
-        if !self.appends.in_flight.is_empty() {
-            self.counts.failures_since_confirm += 1;
-        }
+        self.counts.on_failure(!self.appends.are_confirmed());
 
         let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
         let address = self.bookies.connections().registry().address(bookie);

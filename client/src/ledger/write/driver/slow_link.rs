@@ -13,11 +13,12 @@ impl WriterDriver {
     pub(crate) fn link_progressed_at(&self) -> Option<Instant> {
         // Each failed bookie causes the entry to be sent again. Bookies that keep failing must not extend the wait
         // without end.
-        let has_many_failures = self.counts.failures_since_confirm >= self.sessions.tenures.len();
+        let has_many_failures =
+            self.counts.failures_since_confirm() >= self.writer.metadata().replication.ensemble();
         if has_many_failures || !self.writer.is_writable() {
             return None;
         }
-        self.sessions.send_queue.link_progressed_at()
+        self.sessions.queue().link_progressed_at()
     }
 
     /// Restarts the deadlines of the appends if they wait for the link. Fails the writer if the link has taken the whole
@@ -29,7 +30,7 @@ impl WriterDriver {
         }
         self.timers.on_progress(progressed_at);
 
-        let Some(transfer) = self.sessions.send_queue.awaited_transfer() else { return };
+        let Some(transfer) = self.sessions.queue().awaited_transfer() else { return };
         let connections = self.bookies.connections();
         let deadline = connections.deadlines().quorum;
         if connections.clock().has_passed(transfer.began_at, deadline) {

@@ -17,6 +17,7 @@ use inkfast_wire::Backoff;
 use tokio::time::Instant;
 
 use super::WriterDriver;
+use crate::bookies::FailureCause;
 use crate::placement::{self, Candidate, Rule, Site};
 
 /// The time between two reviews. Its jitter spreads the moves of a client's ledgers.
@@ -25,9 +26,15 @@ const REVIEW_INTERVAL: Backoff = Backoff::from_millis(10_000, 10_000);
 #[derive(Default)]
 pub(super) struct Spreading {
     /// The time of the next review; none while the ensemble is ideal.
-    pub(super) review_at: Option<Instant>,
+    review_at: Option<Instant>,
     /// The better bookies, by place. They are connected, and wait for the check of the metastore.
     moves: BTreeMap<usize, BookieId>,
+}
+
+impl Spreading {
+    pub(super) const fn review_at(&self) -> Option<Instant> {
+        self.review_at
+    }
 }
 
 impl WriterDriver {
@@ -58,7 +65,7 @@ impl WriterDriver {
         if self.is_improvement(&moves) {
             self.connect_to(moves);
         }
-        if self.ending.failure.is_none() {
+        if !self.ending.has_failed() {
             self.review_placement_later();
         }
     }
@@ -69,9 +76,10 @@ impl WriterDriver {
         let driver = self.this.clone();
         self.bookies.connections().runtime().spawn(async move {
             let reach = async |bookie: &BookieId| {
-                let is_lost = true;
                 let reached = connections.reach(*bookie).await;
-                reached.inspect_err(|refusal| connections.on_failure(*bookie, refusal, is_lost))
+                reached.inspect_err(|refusal| {
+                    connections.on_failure(*bookie, refusal, FailureCause::Lost)
+                })
             };
             if try_join_all(moves.values().map(reach)).await.is_ok()
                 && let Some(driver) = driver.upgrade()

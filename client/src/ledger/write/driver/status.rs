@@ -35,12 +35,22 @@ pub struct WriterStatus {
 #[derive(Default)]
 pub(super) struct Counts {
     latency: Duration,
-    pub(super) bookie_failures: u64,
+    bookie_failures: u64,
     /// How many of them have occurred while the oldest unconfirmed entry has waited.
-    pub(super) failures_since_confirm: usize,
+    failures_since_confirm: usize,
 }
 
 impl Counts {
+    /// Counts the failure of a bookie. `is_awaited` means that entries are unconfirmed.
+    pub(super) fn on_failure(&mut self, is_awaited: bool) {
+        self.bookie_failures += 1;
+        self.failures_since_confirm += usize::from(is_awaited);
+    }
+
+    pub(super) const fn failures_since_confirm(&self) -> usize {
+        self.failures_since_confirm
+    }
+
     /// Notes how long a confirmation has taken.
     pub(super) fn on_confirm(&mut self, latency: Duration) {
         self.failures_since_confirm = 0;
@@ -54,12 +64,12 @@ impl Counts {
 impl WriterDriver {
     /// Returns what the writer does at the moment.
     pub(crate) fn status(&self) -> WriterStatus {
-        let (unconfirmed_records, unconfirmed_bytes) = self.appends.in_flight.size();
+        let (unconfirmed_records, unconfirmed_bytes) = self.appends.in_flight().size();
         WriterStatus {
             unconfirmed_records,
             unconfirmed_bytes,
-            oldest_unconfirmed: self.appends.in_flight.oldest().map(|oldest| oldest.elapsed()),
-            end: self.appends.next,
+            oldest_unconfirmed: self.appends.in_flight().oldest().map(|oldest| oldest.elapsed()),
+            end: self.next(),
             latency: self.counts.latency,
             bookies: self.writer.metadata().last_fragment().ensemble.clone(),
             missing_bookies: self.writer.vacant_places().iter().count(),

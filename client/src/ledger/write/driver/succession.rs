@@ -98,7 +98,7 @@ impl WriterDriver {
 
     /// Takes the writer's request, if it has one.
     pub(crate) fn next_request(&mut self) -> Option<OwnerRequest> {
-        if self.ending.failure.is_some() {
+        if self.ending.has_failed() {
             return Some(OwnerRequest::Settlement);
         }
         self.succession().request.take().map(OwnerRequest::Successor)
@@ -121,7 +121,7 @@ impl WriterDriver {
 
     /// Returns whether the ledger is empty.
     pub(crate) fn is_empty(&self) -> bool {
-        self.appends.next == self.appends.confirmations.position(EntryId::FIRST)
+        self.appends.next_entry() == EntryId::FIRST
     }
 
     /// Ends the ledger, and returns it as it is to be closed; none if the writer has failed.
@@ -142,7 +142,7 @@ impl WriterDriver {
         }
         self.sessions.continue_in(&self.bookies, created.value.replication, label);
         self.metadata_requests = metadata_requests;
-        self.appends.confirmations.continue_at(first_position);
+        self.appends.continue_at(first_position);
         self.timers.on_successor();
 
         let succession = self.succession();
@@ -153,9 +153,9 @@ impl WriterDriver {
 
         let failed = failed_places(&self.bookies, &created.value, &unwritable);
         self.on_event(|writer| writer.continue_in(&failed, created));
-        self.replacements.refused_by.clear();
+        self.replacements.on_successor();
         self.review_placement_later();
-        self.ending.changed.notify_waiters();
+        self.ending.notify();
     }
 
     /// Returns how long it may take to determine the outcome of the unconfirmed entries.
@@ -163,19 +163,11 @@ impl WriterDriver {
         self.timers.time_to_settle()
     }
 
-    /// Adds to the reason of the failure why the outcome of the entries is not known.
-    pub(crate) fn note_unsettled(&mut self, error: &Error) {
-        if let Some(Error::WriterEnded { why, .. }) = &mut self.ending.failure {
-            why.push_str("; the outcome of the last records is unknown: ");
-            why.push_str(&error.to_string());
-        }
-    }
-
     /// Tells the unconfirmed appends their outcome.
     pub(crate) fn settle(&mut self, outcome: Outcome) {
-        self.appends.confirmations.end(outcome);
+        self.appends.end(outcome);
         self.succession().request = None;
-        self.ending.changed.notify_waiters();
+        self.ending.notify();
     }
 
     fn succession(&mut self) -> &mut Succession {

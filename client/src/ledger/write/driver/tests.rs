@@ -52,12 +52,12 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let charge = driver.budget().try_charge(8).unwrap();
     let _append =
         driver.append(b"an entry", charge, tracing::Span::none(), Sending::Prompt).unwrap();
-    let replaced = driver.sessions.tenures[0].unwrap();
+    let replaced = driver.writer.tenure(0).unwrap();
     let ended = AddEvent::Ended(Refusal::Unknown("too late".to_owned()));
     driver.on_add_event(0, replaced, BOOKIE, ended);
     // The bookie is taken back, and gets the entry again.
     driver.on_event(|writer| writer.on_chosen(&BTreeMap::from([(0, BOOKIE)])));
-    let current = driver.sessions.tenures[0].unwrap();
+    let current = driver.writer.tenure(0).unwrap();
     assert_ne!(current, replaced);
 
     let added =
@@ -199,7 +199,7 @@ async fn a_group_waits_only_for_the_records_before_it() {
     };
     let acknowledge = |last| {
         let mut driver = driver.lock();
-        let tenure = driver.sessions.tenures[0].unwrap();
+        let tenure = driver.writer.tenure(0).unwrap();
         let added =
             AddEvent::Added { first: EntryId::FIRST, last: EntryId::new(last), is_followed: false };
         driver.on_add_event(0, tenure, BOOKIE, added);

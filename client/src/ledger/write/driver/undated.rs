@@ -7,7 +7,6 @@
 
 use std::mem;
 
-use inkfast_protocol::EntryId;
 use tracing::Span;
 
 use super::WriterDriver;
@@ -16,10 +15,20 @@ use crate::bookies::Charge;
 use crate::clock::unix_time_ms;
 use crate::ledger::write::confirmations::PendingAppend;
 
+/// The payloads of the newest entries, which wait for their timestamp. They count as in flight.
+#[derive(Default)]
+pub(super) struct Undated(Vec<Vec<u8>>);
+
+impl Undated {
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.iter().map(|payload| payload.len() as u64).sum()
+    }
+}
+
 impl WriterDriver {
     /// Returns the timestamp of a new entry, or none if the entry must wait for a reading of the bookies' clocks.
     pub(super) fn timestamp(&self) -> Option<u64> {
-        if !self.appends.undated.is_empty() {
+        if !self.undated.0.is_empty() {
             return None;
         }
         let own_ms = unix_time_ms();
@@ -42,17 +51,16 @@ impl WriterDriver {
         span: Span,
     ) -> Result<PendingAppend, Error> {
         if let Some(failure) = self.failure() {
-            self.appends.in_flight.refund(charge);
+            self.appends.refund(charge);
             return Err(failure);
         }
-        if self.appends.undated.is_empty() {
+        if self.undated.0.is_empty() {
             self.read_clocks();
         }
-        self.appends.undated.push(payload.to_vec());
+        self.undated.0.push(payload.to_vec());
 
-        let entry =
-            EntryId::new(self.appends.next - self.appends.confirmations.position(EntryId::FIRST));
-        self.timers.on_append(self.appends.in_flight.is_empty());
+        let entry = self.appends.next_entry();
+        self.timers.on_append(self.appends.are_confirmed());
         let append = self.track(entry, payload.len(), charge, span);
         self.timers.schedule(self.waiting());
         Ok(append)
@@ -72,16 +80,16 @@ impl WriterDriver {
     }
 
     fn send_undated(&mut self, time_ms: u64) {
-        let undated = mem::take(&mut self.appends.undated);
-        if self.ending.failure.is_some() {
+        let undated = mem::take(&mut self.undated.0);
+        if self.ending.has_failed() {
             // The appends have failed with the writer.
             return;
         }
 
-        let first_position = self.appends.next - undated.len() as u64;
+        let first_position = self.next() - undated.len() as u64;
         for (position, payload) in (first_position..).zip(undated) {
             let entry = self.writer.stage(&payload, time_ms).ok();
-            let staged_at = entry.map(|entry| self.appends.confirmations.position(entry));
+            let staged_at = entry.map(|entry| self.appends.position(entry));
             assert_eq!(staged_at, Some(position), "an undated entry keeps its position");
         }
         self.send_group();
