@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Outcome, Signal, lines, wait_until};
+use crate::harness::{Cluster, Outcome, Signal, create_founder, lines, wait_until};
 use crate::metric_names::metric_names;
 use crate::monitoring::{get, value};
 
@@ -287,6 +287,7 @@ fn the_archiver_of_a_cluster_that_was_replaced_exits() {
     cluster.metastore.kill();
     archiver.wait_for_log("retrying later");
     fs::remove_dir_all(cluster.home().join("metastore")).unwrap();
+    create_founder(&cluster.home().join("metastore"));
     cluster.metastore.restart();
     assert!(archiver.wait().expect_failure(1).contains("was replaced by the cluster"));
 }

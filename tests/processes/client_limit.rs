@@ -2,12 +2,13 @@
 
 use tempfile::TempDir;
 
-use crate::harness::{Cli, Daemon, Library, create_certs, write_config};
+use crate::harness::{Cli, Daemon, Library, create_certs, create_founder, write_config};
 
 #[test]
 fn a_refused_client_learns_the_option_and_admins_and_health_checks_are_served() {
     let home = TempDir::new().unwrap();
     create_certs(home.path(), "certs");
+    create_founder(&home.path().join("m"));
     let args = ["metastore", "--dir", "m", "--certs", "certs", "--max-clients", "1"];
     let metastore = Daemon::spawn(home.path(), &args).wait_ready();
     let cli = Cli::new(

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::harness::{
-    Cli, Member, MetastoreCluster, OutputEvent, Process, create_certs, lines, run_server,
-    write_config,
+    Cli, Member, MetastoreCluster, OutputEvent, Process, create_certs, create_founder, lines,
+    run_server, write_config,
 };
 
 const UNKNOWN_ID: &str = "11111111-2222-4333-8444-555555555555";
@@ -89,6 +89,7 @@ fn a_member_of_another_cluster_is_not_added() {
     let mut other = Member::new(cluster.home(), 9);
     other.found();
     create_certs(cluster.home(), "other-certs");
+    create_founder(&cluster.home().join("foreign"));
     let args = ["metastore", "--dir", "foreign", "--certs", "other-certs"];
     let mut foreign = run_server(cluster.home(), &args, "127.0.0.1:0");
     let line = foreign.wait_for_line("ready metastore ");

@@ -52,6 +52,7 @@ const UPGRADE_STEPS: &[(&str, &str)] = &[
     ("--since 3600", "--since 1h"),
     ("read tenant-1 --since", "read tenant-1 --allow-incomplete --since"),
     ("log trim orders", "log trim orders --force"),
+    ("inkfast configure", "INKFAST_CONFIG= inkfast configure"),
     // The line is meant to be refused, but the quorums that are not given now follow the ensemble.
     ("--ensemble 1 <", "--ensemble 1 --write-quorum 3 <"),
 ];
