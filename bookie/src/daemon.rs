@@ -69,6 +69,8 @@ struct Run {
     address: SocketAddr,
     directories: LedgerDirectories,
     catalog: Catalog,
+    /// Whether this start has recorded a declared rollback, also for the directories that are not open.
+    is_rolled_back: bool,
     endpoint: Endpoint,
     metastore: Endpoint,
     /// The stores, and the monitor of their directories.
@@ -172,6 +174,7 @@ impl Run {
             address: endpoint.local_addr(),
             directories,
             catalog,
+            is_rolled_back: options.is_rolled_back,
             endpoint,
             metastore,
             stores: stores.chain([Task::new("health monitor", monitor)]).collect(),
@@ -219,7 +222,7 @@ impl Run {
         self.batches.finish().await;
 
         // These tasks hold handles to the stores, whose tasks end with the last handle.
-        drop((self.maintenance, self.directories));
+        drop((self.maintenance, self.directories, self.catalog));
         for task in self.stores {
             task.finish().await;
         }

@@ -190,6 +190,8 @@ fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
     let alone = ["--ensemble", "1", "--write-quorum", "1", "--ack-quorum", "1"];
     let ledger = cluster.cli.write(&alone, lines(0..100));
     let holder = cluster.ensemble(&ledger)[0];
+    let striped = ["--ensemble", "2", "--write-quorum", "1", "--ack-quorum", "1", "--leave-open"];
+    let open = cluster.cli.write(&striped, lines(0..100));
     let id = cluster.bookies[holder].id.clone().unwrap();
     let give_up = ["bookie", "decommission", &id, "--accept-loss", "--yes"];
     assert!(cluster.cli.run(&give_up).expect_failure(1).contains("is running"));
@@ -207,6 +209,14 @@ fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
     assert!(!cluster.cli.show(&ledger).contains("100 of the entries"));
     cluster.cli.run(&recover).expect_success();
     assert!(cluster.cli.show(&ledger).contains("100 of the entries 0 to 99"));
+
+    // The open ledger has lost one of its stripes.
+    let cli = cluster.cli.with_deadlines(&[("quorum", "5s"), ("recovery", "5s")]);
+    wait_until("the open ledger is closed by force", || {
+        cli.run(&["ledger", "recover", "--lost", "--accept-loss", "--yes"]).expect_success();
+        cli.show(&open).contains("force-closed")
+    });
+    cli.run(&["ledger", "delete", &open, "--yes"]).expect_success();
     cluster.cli.run(&["bookie", "decommission", &id]).expect_success();
 }
 

@@ -155,8 +155,7 @@ impl Cluster {
         for (role, count) in roles {
             (0..count).for_each(|number| cluster.add_machine(role, number, &authority));
         }
-        cluster.nodes[0].is_founder = true;
-        create_founder(&cluster.world.machines[0].disks(), &dir(0)).unwrap();
+        cluster.found();
         cluster.disks().for_each(|disk| disk.set_capacity_bytes(Some(DISK_BYTES)));
         cluster
     }
@@ -231,6 +230,12 @@ impl Cluster {
         disk: MemoryDisk,
     ) -> MemoryDisk {
         self.world.machines[server].disks.replace(&dir(number), disk)
+    }
+
+    /// Creates a new cluster on the empty disk of the first member.
+    pub(crate) fn found(&mut self) {
+        self.nodes[0].is_founder = true;
+        create_founder(&self.world.machines[0].disks(), &dir(0)).unwrap();
     }
 
     /// Returns how much memory a machine's process may use.

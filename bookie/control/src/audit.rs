@@ -81,7 +81,7 @@ pub(crate) struct Findings {
     pub(crate) unreadable: Unreadable,
     /// The ledgers that may have a confirmed entry without a complete replica.
     pub(crate) possibly_lost: Vec<ReportedLedger>,
-    /// The open ledgers that a bookie has reported to be in limbo.
+    /// The open ledgers that a bookie has reported to be in limbo, or whose last ensemble has a decommissioned bookie.
     pub(crate) in_limbo: Vec<LedgerInLimbo>,
     /// The error of a ledger whose metadata this release cannot decode.
     pub(crate) undecodable: Option<CatalogError>,
@@ -271,7 +271,8 @@ pub(crate) async fn verify(
             let report_of = |bookie| writer_reports.get(&bookie).copied();
             let writer = writers::judge_for_operator(metadata, &roster, report_of);
             findings.open.add(metadata, writer, &in_limbo);
-            if !in_limbo.is_empty() {
+            let ensemble = &metadata.last_fragment().ensemble;
+            if !in_limbo.is_empty() || ensemble.iter().any(|it| bookies.is_decommissioned(*it)) {
                 findings.in_limbo.push(LedgerInLimbo { reported: reported(), bookies: in_limbo });
             }
         } else {

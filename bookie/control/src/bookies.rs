@@ -227,6 +227,10 @@ impl Bookies {
         Roster { bookies: self.iter().map(corrected).collect(), repair: self.repair }
     }
 
+    pub(crate) fn is_decommissioned(&self, id: BookieId) -> bool {
+        self.get(id).is_some_and(|bookie| bookie.is_decommissioned)
+    }
+
     /// Like [`roster`](Self::roster), but a bookie that [may serve nothing](Bookie::is_out) does not run either. Ledgers
     /// are judged with this roster.
     pub fn serving_roster(&self) -> Roster {

@@ -18,10 +18,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{Config, Options, Run};
-use crate::Error;
 use crate::directories::{LedgerDirectories, identity, ownership};
 use crate::memory_budget::MIN_BYTES;
 use crate::store::no_ledger_ids;
+use crate::{Error, preparation};
 
 /// The pause between two attempts to open the missing directories.
 const BACKOFF: Backoff = Backoff::from_millis(1000, 10_000);
@@ -106,13 +106,17 @@ async fn supervise(
 ) -> Result<(), Error> {
     // The pause keeps growing, in case a directory passes the test and then fails at the start.
     let mut backoff = BACKOFF;
+    let mut is_declared = false;
     loop {
+        is_declared |= run.is_rolled_back;
         let reopened = {
-            let (id, directories, catalog) = (run.id, run.directories.clone(), run.catalog.clone());
+            let (directories, catalog) = (run.directories.clone(), run.catalog.clone());
+            let id = run.id;
             let config = &config;
             let backoff = &mut backoff;
             async move {
-                let disk = until_another_opens(config, id, &directories, backoff).await;
+                let disk =
+                    until_another_opens(config, (id, is_declared), &directories, backoff).await;
                 // A start needs the metastore, and the open directories are better than none.
                 while catalog.check_commits().await.is_err() {
                     backoff.wait().await;
@@ -140,10 +144,11 @@ async fn supervise(
     }
 }
 
-/// Waits until the store of a further directory of the bookie can be opened, and returns its disk.
+/// Waits until the store of a further directory of the bookie can be opened, and returns its disk. `is_declared` says
+/// that this process has recorded a rollback for all missing directories.
 async fn until_another_opens(
     config: &Config,
-    bookie: BookieId,
+    (bookie, is_declared): (BookieId, bool),
     directories: &LedgerDirectories,
     backoff: &mut Backoff,
 ) -> Weak<dyn Disk> {
@@ -155,7 +160,7 @@ async fn until_another_opens(
     loop {
         backoff.wait().await;
         for path in &missing {
-            if let Some(disk) = try_open(config, bookie, directories, path).await {
+            if let Some(disk) = try_open(config, (bookie, is_declared), directories, path).await {
                 tracing::info!(dir = %path.display(), "the directory is usable again: restarting with it");
                 return disk;
             }
@@ -166,7 +171,7 @@ async fn until_another_opens(
 /// Opens the store of a directory, and closes it again. Returns `None` unless it is a missing one of the bookie.
 async fn try_open(
     config: &Config,
-    bookie: BookieId,
+    (bookie, is_declared): (BookieId, bool),
     directories: &LedgerDirectories,
     path: &Path,
 ) -> Option<Weak<dyn Disk>> {
@@ -180,6 +185,19 @@ async fn try_open(
     let (directory, identity) = executor.run(load).await?;
     let is_open = directories.open_directories().any(|open| open.journal() == identity.journal);
     if identity.bookie.id != bookie || is_open {
+        return None;
+    }
+
+    let marked = directory.clone();
+    let check_marks = move || {
+        // The marks would otherwise put the other directories into limbo a second time.
+        if is_declared {
+            preparation::remove_rollback_marks(&*marked.disk);
+        }
+        preparation::check_marks(&[marked], false)
+    };
+    if let Err(error) = executor.run(check_marks).await {
+        tracing::warn!(%error, "continuing without the directory");
         return None;
     }
 

@@ -40,7 +40,7 @@ mod unfinished;
 const TRIES_MAX: usize = 16;
 
 /// Where the records of a restore begin or end.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
     /// At this position.
     Position(u64),

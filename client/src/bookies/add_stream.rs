@@ -52,8 +52,8 @@ const WHOLE_ENTRY_BYTES_MAX: usize = 132 << 10;
 /// A stream ends once it has had no session for this long, so that its connection can be closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A stream that follows a failed one repeats that failure if it fails within this many `add` deadlines.
-const REPETITION_DEADLINES: u32 = 3;
+/// A stream follows a failed one when the bookie has just responded. For this long, the client's link counts as working.
+const RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// A stream of adds to one bookie. Once it is dropped, the entries that wait are still sent.
 pub(super) struct AddStream(Arc<Shared>);
@@ -561,9 +561,7 @@ impl Shared {
         }
 
         self.metrics.failures.increment(1);
-        let retry_time = self.deadline().saturating_mul(REPETITION_DEADLINES);
-        let is_repeated = self.retried_at.is_some_and(|at| at.elapsed() < retry_time)
-            && sessions.iter().any(ActiveSession::awaits_first_acknowledgement);
+        let is_repeated = self.repeats_failure(&sessions);
         let cause = if is_repeated { FailureCause::Repeated } else { cause };
         // Record the failure first: a notified writer chooses another bookie at once, and must not choose this one.
         self.connections.on_failure(self.bookie, refusal, cause);
@@ -574,6 +572,15 @@ impl Shared {
         for on_event in callbacks {
             on_event(AddEvent::Ended(refusal.clone()));
         }
+    }
+
+    /// Returns whether this stream follows a failed one, and its very first entries have not got through either.
+    fn repeats_failure(&self, failed: &[ActiveSession]) -> bool {
+        let Some(retried_at) = self.retried_at else { return false };
+        // An entry that is sent in parts waits only for receipts so far.
+        let receipt_requested_at = self.state.lock().window.awaited_since();
+        let sent_at = failed.iter().filter_map(|session| session.unacknowledged.oldest());
+        sent_at.chain(receipt_requested_at).any(|at| at < retried_at + RETRY_TIME)
     }
 
     fn deadline(&self) -> Duration {

@@ -30,7 +30,7 @@ const UPGRADE_ADVICE: &str = "first upgrade all daemons and programs to 0.1.8, o
 /// tells all others what it waits for.
 pub const NO_CLUSTER: Uuid = Uuid::nil();
 
-const WAITS_FOR_CLUSTER: &str = "the member is empty, and waits to join a cluster, or for `inkfast metastore init` to create one; if a cluster has lost its members, run `inkfast metastore recover` instead";
+const WAITS_FOR_CLUSTER: &str = "the member is empty, and waits to join a cluster, or for `inkfast metastore init` to create one; if its disk is missing, mount that, and if a cluster has lost its members, run `inkfast metastore recover`";
 
 /// How long TLS and the handshake may take together, on either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);

@@ -178,16 +178,19 @@ fn a_killed_replacement_is_finished_by_repeating_it() {
 #[test]
 fn a_replacement_ends_although_objects_have_expired() {
     // The log has got the first of the three objects.
-    for (expired, kept) in [(1, 0..250), (2, 200..250), (3, 250..250)] {
+    for (expired, kept) in [(0..1, 0..250), (0..2, 200..250), (0..3, 250..250), (2..3, 0..200)] {
         let (cluster, objects) = with_killed_replacement();
-        objects[..expired].iter().for_each(|object| fs::remove_file(object).unwrap());
-        let finish = format!("{REPLACE} --before 250 --yes");
-        if kept.is_empty() {
-            assert_fails(&cluster, &finish, "--replace --from 250");
-            run(&cluster, &format!("{REPLACE} --from 250 --yes")).expect_success();
-        } else {
-            run(&cluster, &finish).expect_success();
-            assert_prints(&cluster, "log read orders --to 249", kept.clone());
+        objects[expired].iter().for_each(|object| fs::remove_file(object).unwrap());
+        let mut finish = format!("{REPLACE} --before 250 --yes");
+        if kept != (0..250) {
+            let positions = format!("--from {} --before {}", kept.start, kept.end);
+            assert_fails(&cluster, &finish, &format!("--replace {positions}"));
+            finish = format!("{REPLACE} {positions} --yes");
+        }
+        run(&cluster, &finish).expect_success();
+        if !kept.is_empty() {
+            let read = format!("log read orders --to {}", kept.end - 1);
+            assert_prints(&cluster, &read, kept.clone());
         }
         assert_eq!(json(&cluster, "log show orders")["first"], kept.start);
         assert!(append(&cluster, "orders", 1) > 250 + GAP);

@@ -100,7 +100,7 @@ fn a_declared_rollback_holds_for_a_directory_that_opens_late() {
     );
 }
 
-/// The original does not notice that it was replaced, because it cannot reach the metastore.
+/// The original does not notice that it was replaced, because it can reach neither the metastore nor its copy.
 #[test]
 fn new_ledgers_are_written_to_the_copy_that_has_replaced_its_original() {
     simulate(
@@ -111,6 +111,7 @@ fn new_ledgers_are_written_to_the_copy_that_has_replaced_its_original() {
             scenario.append(ledger, 10).unwrap();
             let disks = vec![scenario.cluster.disk(copied, 0).copy()];
             scenario.cluster.start_copy(copied, disks);
+            scenario.cut(copied, scenario.cluster.shape.spare(), true);
             scenario.run_for(1);
             scenario.cut(copied, METASTORE, true);
             scenario.run_for(LEASE_SECONDS);

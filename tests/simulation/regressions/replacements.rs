@@ -40,7 +40,9 @@ async fn write(client: &Client, name: &str, records: &[&'static str]) -> Vec<Byt
 
 /// Does what the command does.
 async fn replace(client: &Client, archive: &Archive, name: &str) -> Result<(), Error> {
-    if let Some(mut restore) = Replacement::unfinished(client, archive, name, None).await? {
+    if let Some(mut restore) =
+        Replacement::unfinished(client, archive, name, &Target::default()).await?
+    {
         restore.run(archive, drop, pending::<()>()).await?;
     }
     let target = Target { before: Some(Bound::Position(KEPT)), ..Target::default() };
@@ -157,7 +159,8 @@ fn a_replacement_that_continues_after_a_restore_of_the_metastore_leaves_a_gap() 
         restore(&mut scenario);
 
         scenario.as_admin(machine, async move |admin| {
-            let unfinished = Replacement::unfinished(&admin, &archive, LOG, None).await.unwrap();
+            let unfinished =
+                Replacement::unfinished(&admin, &archive, LOG, &Target::default()).await.unwrap();
             unfinished.unwrap().run(&archive, drop, pending::<()>()).await.unwrap();
             assert_eq!(records_of(&admin, LOG).await, ["a", "b"]);
             assert!(admin.log(LOG).gap_end().await.unwrap().is_some());

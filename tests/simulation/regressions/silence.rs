@@ -54,6 +54,8 @@ fn a_new_client_waits_briefly_for_a_dead_bookie() {
     simulate("regressions::silence::a_new_client_waits_briefly_for_a_dead_bookie", || {
         let (mut scenario, [crashing, successor, newcomer]) = Scenario::start(4);
         let (ledger, [dead, others @ ..]) = scenario.create::<3>(crashing, striped());
+        // The writer connects to its bookies.
+        scenario.run_for(1);
         // The writer crashes before it learns of any acknowledgement, so the recovery must write the entries back.
         for bookie in others {
             scenario.cluster.change_link(bookie, crashing, |link| link.is_cut = true);

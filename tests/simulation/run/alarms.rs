@@ -226,6 +226,7 @@ impl Trial {
             cluster.kill(machine, None);
         }
         cluster.destroy_metastore();
+        cluster.found();
         self.shape.bookies().for_each(|bookie| cluster.destroy(bookie));
         self.shape.servers().for_each(|server| cluster.unmask(server));
         cluster.start(self.shape.operator());

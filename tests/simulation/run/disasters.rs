@@ -101,6 +101,7 @@ impl Run {
         tracing::info!(target: "fault", "all servers are destroyed");
         shape.clients().for_each(|client| self.cluster.kill(client, None));
         self.cluster.destroy_metastore();
+        self.cluster.found();
         shape.bookies().for_each(|bookie| self.cluster.destroy(bookie));
         let shared = world.clone();
         self.operate("a look at the bucket", |_| shared.note_disaster().map(|()| true));

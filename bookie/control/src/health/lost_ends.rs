@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_protocol::{BookieId, LedgerState};
+use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState};
 
 use super::code::Code;
 use super::finding::Finding;
@@ -22,6 +22,14 @@ pub(super) fn retain_lost(ledgers: &mut Vec<LedgerInLimbo>, bookies: &Bookies) {
     ledgers.retain(|ledger| is_lost(ledger, &decommissioned));
 }
 
+/// Returns whether the bookies that are not decommissioned suffice to fence a ledger's writer.
+pub(super) fn can_be_fenced(
+    ledger: &LedgerMetadata,
+    is_decommissioned: impl Fn(BookieId) -> bool,
+) -> bool {
+    ledger.replication.is_fenced_by(places(ledger.last_fragment(), |id| !is_decommissioned(id)))
+}
+
 /// Returns whether a recovery would fail even if all bookies responded, except for the decommissioned ones.
 ///
 /// With quorums of 3/3/2, two bookies must report the end. If two are in limbo, that cannot happen. If one is in limbo
@@ -30,6 +38,9 @@ fn is_lost(ledger: &LedgerInLimbo, decommissioned: &BTreeSet<BookieId>) -> bool 
     let ReportedLedger { metadata, progress, .. } = &ledger.reported;
     assert!(metadata.entry_count().is_none(), "the ledger is closed");
 
+    if !can_be_fenced(metadata, |id| decommissioned.contains(&id)) {
+        return true;
+    }
     let fragment = metadata.last_fragment();
     let witnesses =
         places(fragment, |id| !ledger.bookies.contains(&id) && !decommissioned.contains(&id));

@@ -32,7 +32,14 @@ pub async fn lost_ledgers(client: &Client) -> Result<BTreeMap<LedgerId, LostLedg
 
     lost_ends::retain_lost(&mut in_limbo, &bookies);
     let without_end = in_limbo.into_iter().map(|ledger| ledger.reported).filter(|it| {
-        let has_no_writer = open.writer(it.metadata.ledger).is_some_and(Writer::is_gone);
+        let has_no_writer = match open.writer(it.metadata.ledger) {
+            Some(Writer::Gone { .. }) => true,
+            // The bookies that might know are given up.
+            Some(Writer::Unknown) => {
+                !lost_ends::can_be_fenced(&it.metadata, |id| bookies.is_decommissioned(id))
+            }
+            Some(Writer::Connected) | None => false,
+        };
         has_no_writer || it.metadata.state == LedgerState::InRecovery
     });
     let with_loss =

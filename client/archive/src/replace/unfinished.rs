@@ -1,7 +1,8 @@
 //! Continues a replacement that has stopped after its transaction.
 //!
-//! A lifecycle rule may have expired the oldest objects since. The log keeps those records that it has already got. If it
-//! still needs one of them, it begins again after them.
+//! The archive may have lost objects since, usually the oldest ones by a lifecycle rule. The log keeps those records that
+//! it has already got. If it still needs one of them, it begins again with what is left. That needs the operator's word
+//! unless it only begins later, and gives up nothing that it has got.
 
 use std::slice::from_ref;
 
@@ -10,7 +11,7 @@ use inkfast::{Client, Error, Log};
 use inkfast_protocol::log::VersionedLog;
 use inkfast_text::shell::CommandLine;
 
-use super::{Replacement, TRIES_MAX, create_in_place_of, saved_settings};
+use super::{Bound, Replacement, TRIES_MAX, Target, create_in_place_of, saved_settings};
 use crate::Archive;
 use crate::index::is_gap;
 use crate::lineage::Lineage;
@@ -20,12 +21,12 @@ use crate::restore_all::options;
 impl Replacement<'_> {
     /// Returns the restore of a log whose replacement has stopped after step 4, if there is one. `client` must be an admin.
     ///
-    /// `from` is the position at which the operator wants the log to begin. Only that can give up all of its records.
+    /// `target` matters only if the archive has lost records. Its positions then say what the operator wants to keep.
     pub async fn unfinished(
         client: &Client,
         archive: &Archive,
         name: &str,
-        from: Option<u64>,
+        target: &Target,
     ) -> Result<Option<Restore>, Error> {
         let log = client.log(name);
         for _ in 0..TRIES_MAX {
@@ -38,46 +39,53 @@ impl Replacement<'_> {
             let lineage = Lineage::read(archive, from_ref(&origin.log)).await?;
             let index = lineage.index(&origin.log, origin.branch);
             let first = current.value.first();
-            let after_holes = index.after_last_hole(state.end).unwrap_or(0).max(first);
-            let available =
-                index.next_record(after_holes).map_or(state.end, |it| it.min(state.end));
-            let has_expired = !is_gap(&(first..available)) || available == state.end;
+            let end = index.end_before(state.end).filter(|end| *end > first).unwrap_or(state.end);
+            let after_holes = index.after_last_hole(end).unwrap_or(0).max(first);
+            let available = index.next_record(after_holes).map_or(end, |it| it.min(end));
+            let has_expired = !is_gap(&(first..available)) || available == end;
             let start = if has_expired { available } else { first };
 
-            let mut plan = if start == state.end {
+            let mut plan = if start == end {
                 RestorePlan::empty(&lineage, &origin.log, origin.branch, start)
             } else {
-                let positions = (Some(start), Some(state.end));
+                let positions = (Some(start), Some(end));
                 RestorePlan::new(&lineage, &origin.log, origin.branch, positions)?
             };
             plan.is_replacement = true;
             // After a restore of the metastore, the archive may know positions that the log has forgotten.
             plan.avoid(Lineage::read(archive, &archive.logs(name).await?).await?.used_end());
             plan.avoid(archive.noted_position(name).await?);
-            if start == first {
+            let has_end = end == state.end;
+            if start == first && has_end {
                 return Restore::begin(client, archive, log, plan, None).await;
             }
 
             let last = client.recover_ledger(current.value.last().ledger).await?.metadata();
             let copied_end = current.value.copied_end(last.entry_count().unwrap_or(0));
-            if copied_end >= start || (start < state.end && is_gap(&(copied_end..start))) {
+            if has_end && (copied_end >= start || (start < end && is_gap(&(copied_end..start)))) {
                 plan.keep_copied(first..copied_end.min(start));
                 return Restore::begin(client, archive, log, plan, None).await;
             }
-            // An archive without any of the records may be the wrong one.
-            if start == state.end && from != Some(start) {
+            let only_begins_later = has_end && start < end && copied_end == first;
+            let is_start_accepted =
+                target.from.map_or(only_begins_later, |from| from == Bound::Position(start));
+            if !is_start_accepted || !(has_end || target.before == Some(Bound::Position(end))) {
                 let command = CommandLine::new("archive restore").arg(archive).arg(name);
+                let command = command.flag("--replace").option("--from", start);
                 return Err(Error::Invalid(format!(
-                    "log {name} is being replaced, but the archive {archive} has none of its records: check the URL, \
-                     or if they have expired, give them up with `{}`",
-                    command.flag("--replace").option("--from", start)
+                    "log {name} is being replaced by the records {first}..{}, but of these, the archive {archive} can \
+                     restore only {start}..{end}: check the URL, and put its objects back, or give the other records \
+                     up with `{}`",
+                    state.end,
+                    command.option("--before", end)
                 )));
             }
-            tracing::warn!(
-                log = name,
-                "the archive no longer has the records before position {start}"
-            );
-            begin_again(client, &log, &current, plan).await?;
+            tracing::warn!(log = name, "the archive has only the records {start}..{end} left");
+            plan.adopt_from(client, &log, current.value.id).await?;
+            if !has_end {
+                plan.leave_gap_beyond(state.end);
+            }
+            begin_again(client, &log, &current, &plan).await?;
         }
         Err(Error::TimedOut { what: format!("replacing log {name}") })
     }
@@ -88,10 +96,9 @@ async fn begin_again(
     client: &Client,
     log: &Log,
     current: &VersionedLog,
-    mut plan: RestorePlan,
+    plan: &RestorePlan,
 ) -> Result<(), Error> {
-    plan.adopt_from(client, log, current.value.id).await?;
     let saved = saved_settings(client, log.name(), &current.value).await?;
     let log = log.clone().with_options(options(Some(&saved), None));
-    create_in_place_of(&log, current, &plan, &saved).await.map(drop)
+    create_in_place_of(&log, current, plan, &saved).await.map(drop)
 }

@@ -182,6 +182,12 @@ impl RestorePlan {
         self.ending = Ending::new(planned.is_sealed, has_gap);
     }
 
+    /// Ends the log with a gap that covers the positions before `used_end`, whose records are given up.
+    pub(crate) fn leave_gap_beyond(&mut self, used_end: u64) {
+        self.avoid(used_end);
+        self.ending = Ending::new(self.planned_end().is_sealed, true);
+    }
+
     /// Returns the ranges of positions to copy.
     pub(crate) fn ranges(&self) -> &[Range<u64>] {
         &self.ranges

@@ -83,13 +83,6 @@ pub(super) struct ActiveSession {
     pub(super) is_new: bool,
 }
 
-impl ActiveSession {
-    /// Returns whether entries were sent, and none was acknowledged.
-    pub(super) fn awaits_first_acknowledgement(&self) -> bool {
-        self.is_new && (self.unacknowledged.oldest().is_some() || self.large_entry.is_some())
-    }
-}
-
 impl Sessions {
     /// Returns whether there may be another session.
     pub(super) fn has_capacity(&self) -> bool {

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use inkfast_metastore::{DEFAULT_TIMEOUT, MemberReport, MemberStatus, RemoteMetastore};
+use inkfast_text::shell::CommandLine;
 use inkfast_wire::Endpoint;
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -18,6 +19,8 @@ use crate::storage::identity::LocalMember;
 
 /// How often a member without a leader asks the others.
 const INTERVAL: Duration = Duration::from_secs(2);
+
+const CHECKS_PER_WARNING: u64 = 30;
 
 /// Asks other processes about this member's place.
 #[derive(Clone)]
@@ -60,6 +63,8 @@ impl Place {
         if self.yield_to_original(&self.local.address).await {
             return;
         }
+        // A member that has just moved is listed elsewhere once, until its announcement arrives.
+        let mut elsewhere_count = 0;
         loop {
             sleep(INTERVAL).await;
             let own = self.consensus.status();
@@ -71,6 +76,12 @@ impl Place {
                 match listing(id, own.term, &status) {
                     Listing::Removed => return self.consensus.stop_as_removed().await,
                     Listing::At(address) if self.yield_to_original(address).await => return,
+                    Listing::At(address) if address != self.local.address => {
+                        elsewhere_count += 1;
+                        if elsewhere_count % CHECKS_PER_WARNING == 2 {
+                            warn_of_other_address(id, address);
+                        }
+                    }
                     Listing::At(_) | Listing::Unknown => {}
                 }
             }
@@ -84,6 +95,15 @@ impl Place {
         let addresses = others.map(|member| member.address).chain(self.hints.clone()).collect();
         RemoteMetastore::new(&self.endpoint, addresses, timeout)
     }
+}
+
+/// Says that the leader seeks this member at a silent address. A copy may have acknowledged changes there.
+fn warn_of_other_address(id: Uuid, address: &str) {
+    tracing::warn!(
+        "the cluster expects this member at {address}, where a copy of it may have run: start that one again, or run \
+         `{}`, and start this member on an empty directory",
+        CommandLine::new("metastore remove-member").arg(id)
+    );
 }
 
 /// Looks a member up in another one's status. Only a leader of the member's `term` or a later one certainly has the

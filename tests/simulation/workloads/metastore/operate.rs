@@ -37,7 +37,12 @@ pub(crate) async fn transfer_leader(store: RemoteMetastore, address: String) -> 
 }
 
 pub(crate) async fn has_member(store: RemoteMetastore, address: String) -> bool {
-    member_at(&store, &address).await.is_some()
+    loop {
+        if let Some(leader) = leader_status(&store).await {
+            return leader.members.iter().any(|member| member.address == address);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 async fn member_at(store: &RemoteMetastore, address: &str) -> Option<Uuid> {

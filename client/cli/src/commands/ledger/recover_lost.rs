@@ -59,7 +59,8 @@ impl RecoverLost {
         let mut report =
             Report { dry_run: true, ledgers: lost.values().map(LedgerReport::new).collect() };
         if !self.dry_run && !lost.is_empty() {
-            confirm(&report, self.yes)?;
+            note(&report);
+            confirm("this cannot be undone, and fences the writers", self.yes)?;
             let progress = Progress::bar("accepting losses");
             let mut outcomes =
                 stream::iter(lost.keys()).map(|id| accept(client, *id)).buffered(LEDGERS_MAX);

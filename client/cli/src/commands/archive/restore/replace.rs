@@ -59,8 +59,7 @@ impl RestoreArgs {
         let client = config::connect(User::Admin, config).await?;
 
         if !self.dry_run
-            && let Some(restore) =
-                Replacement::unfinished(&client, &archive, name, self.from).await?
+            && let Some(restore) = Replacement::unfinished(&client, &archive, name, &target).await?
         {
             note(format_args!("finishing the replacement of log {name} that has begun earlier"));
             let has_expired = restore.plan.records() == 0;
