@@ -59,9 +59,10 @@ fn missing_directory_is_reported_and_not_replaced_by_an_empty_one() {
     let claimed = claim_all(&[&a, &empty]).unwrap();
     assert_eq!(claimed.usable.len(), 1);
     let errors: Vec<_> = claimed.unavailable.iter().map(ToString::to_string).collect();
-    assert_eq!(errors.len(), 2);
-    assert!(errors[0].contains(&two[1].to_string()), "{errors:?}");
-    assert!(errors[1].contains("mount"), "{errors:?}");
+    assert_eq!(errors.len(), 1);
+    assert!(errors[0].contains("directory d1") && errors[0].contains("mount"), "{errors:?}");
+    let omitted = claim_all(&[&a]).unwrap().unavailable[0].to_string();
+    assert!(omitted.contains(&two[1].to_string()), "{omitted}");
     assert!(empty.list().unwrap().is_empty());
     assert_eq!(journals(&[&a, &b]), two);
 }
@@ -91,7 +92,7 @@ fn unreadable_directory_is_unavailable_and_nothing_is_formatted() {
     a.lose_power_at(0);
     let claimed = claim_all(&[&a, &b]).unwrap();
     assert_eq!(claimed.usable.len(), 1);
-    assert_eq!(claimed.unavailable.len(), 2, "the directory, and its missing journal");
+    assert_eq!(claimed.unavailable.len(), 1, "the directory explains its missing journal");
     // The unreadable directory may belong to a bookie whose other directory is the empty one.
     let error = error(claim_all(&[&a, &empty]));
     assert!(error.contains("d0") && error.contains("d1"), "{error}");

@@ -56,6 +56,11 @@ struct State {
     distant_pair: Option<[Uuid; 2]>,
 }
 
+/// Returns an address that no other member has. The transport does not use it.
+fn address_of(id: Uuid) -> String {
+    format!("{id}:1")
+}
+
 impl LocalTransport {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
@@ -197,7 +202,7 @@ fn log_after_a_snapshot_is_kept_for_its_receiver() {
         purged.metrics(|metrics| metrics.purged.is_some(), "a purge").await.unwrap();
         network.state().busy_snapshots = 5;
         let joining = network.join(&storage).await;
-        leader.add_member(joining, "there:1").await.unwrap();
+        leader.add_member(joining, &address_of(joining)).await.unwrap();
         assert_eq!(network.state().busy_snapshots, 4);
         assert_eq!(network.state().snapshots, 1);
     });
@@ -212,7 +217,7 @@ fn slow_follower_does_not_keep_the_log_from_being_purged() {
         let other = network.join(&storage).await;
         let slow = network.join(&storage).await;
         for joining in [other, slow] {
-            leader.add_member(joining, "there:1").await.unwrap();
+            leader.add_member(joining, &address_of(joining)).await.unwrap();
         }
         assert_eq!(network.state().snapshots, 0);
         network.state().slow = Some(slow);
@@ -248,7 +253,7 @@ fn restarted_leader_needs_a_new_term() {
         let mut others = Vec::new();
         for _ in 0..2 {
             let other = network.follow(&storage).await;
-            leader.add_member(other.identity.id, "there:1").await.unwrap();
+            leader.add_member(other.identity.id, &address_of(other.identity.id)).await.unwrap();
             others.push(other);
         }
         // Until the others have committed an entry that the leader has not synced.
@@ -292,7 +297,7 @@ fn member_that_has_forgotten_entries_stops_for_good() {
         let member = network.start(disk.clone(), Executor::Inline, bootstrap).await;
         let id = member.identity.id;
         for joining in [other, id] {
-            leader.add_member(joining, "there:1").await.unwrap();
+            leader.add_member(joining, &address_of(joining)).await.unwrap();
         }
         let older = disk.copy();
         leader.propose(put("key", 1)).await.unwrap();
@@ -330,7 +335,7 @@ fn purge_can_wait_for_a_slow_follower() {
         let other = network.join(&storage).await;
         let slow = network.join(&storage).await;
         for joining in [other, slow] {
-            leader.add_member(joining, "there:1").await.unwrap();
+            leader.add_member(joining, &address_of(joining)).await.unwrap();
         }
         network.state().slow = Some(slow);
         let bytes = 2 * LIMITS.snapshot_bytes / usize::try_from(3 * LIMITS.kept_entries).unwrap();
@@ -388,7 +393,7 @@ async fn start_three(network: &LocalTransport) -> (Vec<Storage>, Consensus) {
     let mut all = vec![storage];
     for _ in 0..2 {
         let other = network.follow(&all[0]).await;
-        leader.add_member(other.identity.id, "there:1").await.unwrap();
+        leader.add_member(other.identity.id, &address_of(other.identity.id)).await.unwrap();
         all.push(other);
     }
     (all, leader)

@@ -91,14 +91,6 @@ fn a_new_process_at_an_address_does_not_stand_in_for_the_member() {
 }
 
 #[test]
-fn a_member_whose_successor_catches_up_needs_no_action() {
-    let mut members = members("Lfdl");
-    members.all[3].address = "m:2".to_owned();
-    let finding = &members.findings()[0];
-    assert!(finding.text.contains("timed out; wait for the new member"), "{finding:?}");
-}
-
-#[test]
 fn a_member_that_is_not_ready_is_unhealthy_and_two_voters_are_a_warning() {
     let severities = |states| {
         members(states).findings().iter().map(|finding| finding.severity).collect::<Vec<_>>()

@@ -18,7 +18,7 @@ fn distant_members_work_with_their_setting() {
         for _ in 0..2 {
             let other = network.follow(&all[0]).await;
             leader.check_distance(other.identity.id, "there:1").await.unwrap();
-            leader.add_member(other.identity.id, "there:1").await.unwrap();
+            leader.add_member(other.identity.id, &address_of(other.identity.id)).await.unwrap();
             all.push(other);
         }
         leader.propose(put("key", 1)).await.unwrap();
