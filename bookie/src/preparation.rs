@@ -15,11 +15,9 @@ use std::time::Duration;
 use inkfast_disk::{Disk, Disks};
 
 use crate::Error;
-use crate::directories::identity::{self, unusable};
+use crate::directories::identity::{self, PREPARED_EMPTY, unusable};
 use crate::directories::ownership::Directory;
 
-/// Its content is the id or the last address of the lost bookie, or nothing.
-pub(crate) const EMPTY: &str = ".prepared-empty";
 const ROLLED_BACK: &str = ".prepared-rolled-back";
 const COPY: &str = ".refused-copy";
 
@@ -34,7 +32,7 @@ pub fn mark_empty(dirs: &[PathBuf], lost_bookie: &str) -> Result<Vec<PathBuf>, E
         create_like_parent(dir).map_err(|error| unusable(dir, &error))?;
     }
     let is_formatted = false;
-    mark(dirs, is_formatted, (EMPTY, lost_bookie))
+    mark(dirs, is_formatted, (PREPARED_EMPTY, lost_bookie))
 }
 
 /// Marks those of a bookie's directories that have data as rolled back, and returns them.
@@ -90,7 +88,7 @@ pub(crate) fn remove_rollback_marks(disk: &dyn Disk) {
 
 /// Removes the marks of the empty directories of a bookie that has started.
 pub fn remove_empty_marks(dirs: &[PathBuf]) {
-    for path in dirs.iter().map(|dir| dir.join(EMPTY)) {
+    for path in dirs.iter().map(|dir| dir.join(PREPARED_EMPTY)) {
         // A mark that stays causes no harm, because a formatted directory is not empty.
         if path.exists()
             && let Err(error) = fs::remove_file(&path)
@@ -153,7 +151,7 @@ fn create_like_parent(dir: &Path) -> io::Result<()> {
 }
 
 fn read_empty_mark(dir: &Path) -> Option<String> {
-    let path = dir.join(EMPTY);
+    let path = dir.join(PREPARED_EMPTY);
     let age = fs::metadata(&path).ok()?.modified().ok()?.elapsed().unwrap_or_default();
     if age > EMPTY_LIFETIME {
         tracing::warn!(dir = %dir.display(), "the directory was prepared over a day ago, which has expired");
@@ -183,7 +181,7 @@ mod tests {
         assert_eq!(lost_bookie(&[unmounted, intact, new.clone()]), None);
 
         let long_ago = SystemTime::now() - 2 * EMPTY_LIFETIME;
-        File::open(new.join(EMPTY)).unwrap().set_modified(long_ago).unwrap();
+        File::open(new.join(PREPARED_EMPTY)).unwrap().set_modified(long_ago).unwrap();
         assert_eq!(lost_bookie(&dirs), None);
     }
 }

@@ -26,6 +26,8 @@ use crate::{Error, index, journal};
 pub(crate) const FILE: &str = "bookie";
 const COPY: &str = "bookie.copy";
 pub(super) const NEW_FILE: &str = "bookie.new";
+/// The [mark](crate::preparation) of an empty directory. It has the id or the last address of the lost bookie, or nothing.
+pub(crate) const PREPARED_EMPTY: &str = ".prepared-empty";
 /// The file that counts the starts of a directory.
 pub(super) const INCARNATION_FILE: &str = "incarnation";
 const MAGIC: &[u8; 8] = b"INKFBOOK";

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::identity::{self, BookieIdentity, DirectoryIdentity};
 use super::incarnation;
 use super::numbers::GENERATION;
-use crate::{Error, preparation};
+use crate::Error;
 
 const LOCK_FILE: &str = ".lock";
 
@@ -153,7 +153,7 @@ pub(crate) fn open(disks: &Disks, paths: &[PathBuf]) -> Result<GivenDirectories,
 /// on this machine. The file cannot be created on every disk, so we ignore a failure to lock it unless it is in use.
 fn lock(disk: Arc<dyn Disk>) -> io::Result<Arc<dyn Disk>> {
     // A directory with files and no identity may belong to another program, so we create no file there.
-    let is_own = |name: &String| name == LOCK_FILE || name == preparation::EMPTY;
+    let is_own = |name: &String| name == LOCK_FILE || name == identity::PREPARED_EMPTY;
     let may_be_foreign = !disk.exists(identity::FILE)? && !disk.list()?.iter().all(is_own);
     if may_be_foreign {
         return Ok(disk);
