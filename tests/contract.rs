@@ -2,7 +2,6 @@
 //!
 //! They are the only source. The types of a crate are generated from its `.proto` files, into
 //! `src/proto.rs`. These files are checked in, so that a build needs no generator.
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! Checks that links, and the pages, messages and tests that files name, exist.
-#![expect(clippy::unwrap_used, reason = "a test")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! House rules that the compiler does not check.
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;

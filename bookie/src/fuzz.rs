@@ -15,7 +15,6 @@ use inkfast_protocol::{BookieId, Entry, EntryHeader, EntryId, LedgerId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index as Choice;
-use smallvec::smallvec;
 use uuid::Uuid;
 
 use crate::directories::identity::{self, BookieIdentity, DirectoryIdentity};
@@ -60,7 +59,7 @@ fn journal_file(bytes: &[u8]) -> BTreeSet<String> {
     };
     let reader = Reader::new(disk.clone(), JOURNAL, Executor::Inline, 0);
     let end = u32::try_from(bytes.len()).unwrap();
-    let mut from = Some(0).filter(|_| end > 0);
+    let mut from = (end > 0).then_some(0);
     while let Some(offset) = from {
         let mut visit = |found: ScanItem<'_>| {
             if let ScanItem::Record(location, kind, payload) = found {
@@ -127,10 +126,7 @@ fn a_journal_file() -> Vec<u8> {
     runtime.block_on(async {
         let (appender, mut completions) = tail.start(Executor::Inline);
         for id in 0..6 {
-            let payloads = smallvec![
-                an_entry(2 * id).encoded().clone(),
-                an_entry(2 * id + 1).encoded().clone()
-            ];
+            let payloads = [2 * id, 2 * id + 1].map(|id| an_entry(id).encoded().clone()).into();
             appender.push(journal::Append { kind: record::ENTRY, payloads, token: () });
             assert!(completions.next().await.unwrap().is_some());
         }

@@ -10,7 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_protocol::gate::Record;
 use inkfast_protocol::{LedgerId, Run, WriterId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use uuid::Uuid;
 
 /// The kind of an entry, or of a run of entries.
@@ -20,21 +20,23 @@ const WRITER: u8 = 3;
 const TOMBSTONE: u8 = 4;
 
 /// Encodes a record of a ledger. Returns its kind, and one payload for each run.
-pub(crate) fn encode(ledger: LedgerId, record: &Record) -> (u8, SmallVec<[Bytes; 1]>) {
+pub(crate) fn encode(ledger: LedgerId, record: &Record) -> (u8, SmallVec<Bytes, 1>) {
     match record {
         Record::Entries(batch) => {
             (ENTRY, batch.runs().iter().map(|run| run.bytes().clone()).collect())
         }
-        Record::Fence => (FENCE, smallvec![Bytes::copy_from_slice(&ledger.get().to_le_bytes())]),
+        Record::Fence => {
+            (FENCE, SmallVec::from([Bytes::copy_from_slice(&ledger.get().to_le_bytes())]))
+        }
         Record::Tombstone => {
-            (TOMBSTONE, smallvec![Bytes::copy_from_slice(&ledger.get().to_le_bytes())])
+            (TOMBSTONE, SmallVec::from([Bytes::copy_from_slice(&ledger.get().to_le_bytes())]))
         }
         Record::Writer { id, fragment } => {
             let mut payload = BytesMut::with_capacity(24 + fragment.len());
             payload.put_u64_le(ledger.get());
             payload.put_slice(id.0.as_bytes());
             payload.put_slice(fragment);
-            (WRITER, smallvec![payload.freeze()])
+            (WRITER, SmallVec::from([payload.freeze()]))
         }
     }
 }

@@ -4,7 +4,7 @@
 All servers are processes on loopback, with three replicas. One peer at a time is started and warmed up, and then
 alternates with Inkfast. A ratio divides the medians of those rounds. Each load reports a peer's best result: Kafka
 tries several sizes of its batches first, and BookKeeper runs with three settings of its journal. The run takes about 35
-minutes, and needs a quiet machine with 8 GiB of memory, 20 GB of disk space, Java 17, Maven and OpenSSL. The peers
+minutes, and needs a quiet machine with 8 GiB of memory, 20 GB of disk space, Java 25, Maven and OpenSSL. The peers
 come from Maven Central.
 
 INKFAST is the path of the command; without it, the command is built with the packages' profile.
@@ -93,7 +93,7 @@ def read_samples(results: Path) -> list[Sample]:
     for number, line in enumerate(results.read_text().splitlines(), start=1):
         try:
             samples.append(Sample(**json.loads(line)))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             sys.exit(f"error: line {number} of {results} is not a measurement: if a run was cut off there, delete it")
     return samples
 

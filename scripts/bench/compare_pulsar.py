@@ -5,7 +5,6 @@ Each store has three bookies, its own broker and its own ZooKeeper, all on loopb
 turns. The table has medians. The run takes about 7 minutes, and needs 12 GiB of memory and 30 GB of disk space.
 
 First run `client/java/pulsar/check --all`. INKFAST is the path of the command; without it, the command is built.
-PULSAR_JAVA names a Java 21 or later, if `java` is older.
 """
 
 import argparse

@@ -1,6 +1,5 @@
 """Apache Pulsar: ZooKeeper, stock brokers, and the client programs that client/java/pulsar/check has built."""
 
-import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -58,9 +57,7 @@ class Pulsar:
         self.home = home
         class_path = ADAPTER / f"target/{release}.classpath"
         require(class_path.exists(), f"{class_path} is missing: run client/java/pulsar/check --all")
-        # Only Pulsar 4 runs on Java 17.
-        java = "java" if release.startswith("4.") else os.environ.get("PULSAR_JAVA", "java")
-        self.java = [java, *JVM_OPTIONS, *jvm_options, "-cp", class_path.read_text().strip()]
+        self.java = ["java", *JVM_OPTIONS, *jvm_options, "-cp", class_path.read_text().strip()]
         self.zookeeper_port = 0
         self.brokers: list[Broker] = []
 

@@ -3,7 +3,7 @@
 
 Each system has six bookies on loopback, and they take turns. BookKeeper runs with two settings of its journal, and each
 row reports the better one. The run takes about 60 minutes, and needs a quiet machine with 16 GiB of memory, 40 GB of
-disk space, Java 17 and Maven. INKFAST is the path of the command; without it, the command is built.
+disk space, Java 25 and Maven. INKFAST is the path of the command; without it, the command is built.
 """
 
 import argparse

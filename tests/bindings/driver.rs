@@ -54,7 +54,7 @@ pub(crate) fn compile(release: Option<&str>, source: &str) -> Command {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(program);
     let mut compiler = Command::new("cc");
     compiler.args(
-        "-std=c11 -O1 -Wall -Wextra -Wpedantic -Wconversion -Wshadow -Werror -pthread".split(' '),
+        "-std=c23 -O1 -Wall -Wextra -Wpedantic -Wconversion -Wshadow -Werror -pthread".split(' '),
     );
     compiler
         .arg("-I")

@@ -1,5 +1,4 @@
 //! The client library against a cluster in this process, with real sockets and files.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 

@@ -64,8 +64,8 @@ class Disk:
             await self._shake_hands(reader, writer)
             while True:
                 await self._serve_request(reader, writer)
-        # The end of the test cancels this task, and Python 3.11 would print that as an error.
-        except (asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError):
+        # The end of the test cancels this task.
+        except asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError:
             self._is_detached.set()
         finally:
             writer.close()

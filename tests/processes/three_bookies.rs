@@ -37,10 +37,10 @@ fn a_log_is_taken_over_and_rolled_without_one_of_three_bookies() {
         let restored = format!("missing entries re-replicated ledger={ledger} ");
         cluster.bookies[0].process().wait_for_log(&restored);
     }
-    for lost in 0..3 {
-        cluster.bookies[lost].kill();
+    for (lost, bookie) in cluster.bookies.iter_mut().enumerate() {
+        bookie.kill();
         assert_eq!(library.run(read(&library.client())), records(0..1100), "without {lost}");
-        cluster.bookies[lost].restart();
+        bookie.restart();
     }
 }
 

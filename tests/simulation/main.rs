@@ -16,7 +16,7 @@
 //! | `three_bookies` | a scenario in which one of three bookies is always away |
 //!
 //! `scripts/simulate` runs more seeds than the tests do, or one with a trace of its events.
-#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]
+#![expect(clippy::print_stdout, reason = "a test")]
 
 mod audit;
 mod bookkeeper;

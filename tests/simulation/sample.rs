@@ -1,6 +1,6 @@
 //! The scenarios of the simulation that are short enough for a build that is not optimised, so that a plain
 //! `cargo test` runs them. `main.rs` has all scenarios and the random runs, and describes the modules.
-#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]
+#![expect(clippy::print_stdout, reason = "a test")]
 #![expect(dead_code, reason = "the other scenarios use the rest")]
 
 mod audit;

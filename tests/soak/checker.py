@@ -122,7 +122,7 @@ class History:
         try:
             payload, number, offset = text.split(".")
             record = Record(self.bursts[int(number)], int(offset))
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             raise Failure(f"log {self.name}: {reader} read {text[-80:]!r} at {position}, which nobody wrote") from None
         is_intact = zlib.crc32(payload.encode()) == record.burst.checksum and record.offset < record.burst.count
         self.require(is_intact, f"{reader} read a corrupt {record} at {position}")

@@ -18,7 +18,7 @@ MOST_TASKS = 16
 class Session(Driver):
     """A workload that runs in the service's process and with its certificate, concurrently with all others."""
 
-    service: "Service"
+    service: Service
     log: History
 
     async def call(self, command: str, *expected: Code, has_deadline: bool = True) -> Response:
@@ -28,7 +28,7 @@ class Session(Driver):
 
 
 class TenantConsumer(Session, Consumer):
-    def __init__(self, service: "Service", log: History) -> None:
+    def __init__(self, service: Service, log: History) -> None:
         super().__init__(service.context, "python", log)
         self.service = service
 
@@ -36,7 +36,7 @@ class TenantConsumer(Session, Consumer):
 class Tenant(Session, Writer):
     """Handles waves of concurrent requests, with a mean of `period` seconds between them."""
 
-    def __init__(self, service: "Service", log: History, period: float) -> None:
+    def __init__(self, service: Service, log: History, period: float) -> None:
         super().__init__(service.context, log.name, "python", log)
         self.service, self.period = service, period
         self.has_replayed = asyncio.Event()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::position::{JournalFileNumber, JournalPosition, RecordLocation};
 use super::record::{self, KIND_DROPPED};
@@ -19,7 +19,7 @@ pub struct Append<T> {
     ///
     /// An append without payloads is a barrier: it writes nothing, and completes once all earlier
     /// appends are durable.
-    pub payloads: SmallVec<[Bytes; 1]>,
+    pub payloads: SmallVec<Bytes, 1>,
     /// Returned together with the records' locations.
     pub token: T,
 }
@@ -29,7 +29,7 @@ impl<T> Append<T> {
     /// durable, the file is deleted or reused.
     pub fn drop_file(number: JournalFileNumber, token: T) -> Self {
         let payload = Bytes::copy_from_slice(&number.0.to_le_bytes());
-        Self { kind: KIND_DROPPED, payloads: smallvec![payload], token }
+        Self { kind: KIND_DROPPED, payloads: SmallVec::from([payload]), token }
     }
 
     /// Creates an append that seals the active file, so that it can be dropped. Records pushed
@@ -68,5 +68,5 @@ pub struct DurableAppend<T> {
     /// The token of the append.
     pub token: T,
     /// The location of each record.
-    pub locations: SmallVec<[RecordLocation; 1]>,
+    pub locations: SmallVec<RecordLocation, 1>,
 }

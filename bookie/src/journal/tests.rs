@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use inkfast_disk::{Disk, Executor, MemoryDisk, OsDisk, Unsynced};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::record::BatchId;
@@ -70,7 +70,7 @@ fn new_journal() -> (MemoryDisk, JournalWriter) {
 
 fn append<T>(payload: &[u8], token: T) -> Append<T> {
     let kind = u8::try_from(payload.len() % 256).unwrap();
-    Append { kind, payloads: smallvec![Bytes::copy_from_slice(payload)], token }
+    Append { kind, payloads: SmallVec::from([Bytes::copy_from_slice(payload)]), token }
 }
 
 fn commit(writer: &mut JournalWriter, payloads: &[Vec<u8>]) -> Result<Records, JournalError> {

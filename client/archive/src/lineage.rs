@@ -400,7 +400,7 @@ pub(crate) mod tests {
 
     pub(crate) fn lineage(logs: &[Sketch]) -> Lineage {
         let folder = |&(id, (first, end), origin): &Sketch| {
-            let mut index = index(Some((first, end, id)).filter(|_| first < end).as_slice());
+            let mut index = index((first < end).then_some((first, end, id)).as_slice());
             index.log = log(id);
             let origin = origin.map(|(id, end)| Origin { log: log(id), end, branch: None });
             (

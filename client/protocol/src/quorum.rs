@@ -134,7 +134,7 @@ impl Replication {
         assert_eq!(missing.len(), self.ensemble, "each place has a first missing entry");
         let period = if self.is_striped() { self.ensemble as u64 } else { 1 };
         let first_unwritten_of_stripe = |entry: u64| {
-            let mut ends: SmallVec<[u64; 8]> =
+            let mut ends: SmallVec<u64, 8> =
                 self.write_set(entry).map(|place| missing[place]).collect();
             ends.sort_unstable();
             let quorum_end = ends[self.write_quorum - self.ack_quorum];

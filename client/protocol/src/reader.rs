@@ -234,7 +234,7 @@ impl Reader {
     ) {
         let Span { period, stripes, .. } = &mut self.spans[index];
         let ids = slice.ids().start.get()..slice.ids().end.get();
-        let mut won = SmallVec::<[u64; 4]>::new();
+        let mut won = SmallVec::<u64, 4>::new();
         for stripe in stripes
             .iter_mut()
             .filter(|stripe| ids.contains(&stripe.next) && stripe.has_request(request))

@@ -26,7 +26,7 @@ mod next_ledger;
 mod pending;
 
 /// One value per place of an ensemble. Up to three are stored without a heap allocation.
-pub type ByPlace<T> = SmallVec<[T; 3]>;
+pub type ByPlace<T> = SmallVec<T, 3>;
 
 /// Appends to one open ledger.
 ///
@@ -219,7 +219,7 @@ impl Writer {
         };
 
         // The runs that this entry completes are collected first, because sending them borrows the whole writer.
-        let mut finished_runs = SmallVec::<[_; 2]>::new();
+        let mut finished_runs = SmallVec::<_, 2>::new();
         self.staged.push(header, payload, |run| finished_runs.push(run));
         if !finished_runs.is_empty() {
             for run in finished_runs {

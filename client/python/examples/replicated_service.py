@@ -1,7 +1,5 @@
 """Durable counters: a replicated service on a log. client/docs/replicated-service.md has the rules that it follows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -10,7 +10,6 @@ import logging
 import os
 import sqlite3
 import struct
-import sys
 import tempfile
 import threading
 import time
@@ -46,7 +45,7 @@ OUTSIDE_A_BLOCK = "outside `with database.transaction()`, a write would not reac
 
 logger = logging.getLogger(__name__)
 # A program may respond to a failed call by creating a new database, which must then not wait for the one that is open.
-databases_with_a_failed_call: dict[tuple[Path, str], "Database"] = {}
+databases_with_a_failed_call: dict[tuple[Path, str], Database] = {}
 # If one of these logs is missing, it was deleted, and this process must not replace it with an empty one.
 seen_logs: set[tuple[Path, str]] = set()
 
@@ -100,9 +99,8 @@ class Connection(sqlite3.Connection):
         super().set_authorizer(self.authorize)
 
     backup = guarded(sqlite3.Connection.backup)
-    if sys.version_info >= (3, 11):
-        blobopen = guarded(sqlite3.Connection.blobopen)
-        serialize = guarded(sqlite3.Connection.serialize)
+    blobopen = guarded(sqlite3.Connection.blobopen)
+    serialize = guarded(sqlite3.Connection.serialize)
 
     @guarded
     def cursor(self, factory: type[sqlite3.Cursor] = Cursor) -> sqlite3.Cursor:

@@ -7,9 +7,8 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import BinaryIO, Literal, TypeVar
+from typing import BinaryIO, Literal
 
-T = TypeVar("T")
 # Where the standard output of a process goes.
 Output = Literal["pipe", "log", "discard"] | BinaryIO
 
@@ -27,11 +26,8 @@ def require(condition: object, message: str) -> None:
         raise Failure(message)
 
 
-async def first_of(futures: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:
-    """Returns the first future to finish in time, and cancels the others.
-
-    Before Python 3.12, `asyncio.wait_for` can swallow a cancellation.
-    """
+async def first_of[T](futures: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:
+    """Returns the first future to finish in time, and cancels the others."""
     try:
         done, _ = await asyncio.wait(futures, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
         return next(iter(done), None)
@@ -40,7 +36,7 @@ async def first_of(futures: Collection[asyncio.Future[T]], seconds: float) -> as
             future.cancel()
 
 
-async def within(what: str, awaitable: Awaitable[T], seconds: float = DEADLINE) -> T:
+async def within[T](what: str, awaitable: Awaitable[T], seconds: float = DEADLINE) -> T:
     if done := await first_of([asyncio.ensure_future(awaitable)], seconds):
         return done.result()
     raise Failure(f"timed out after {seconds} s: {what}")
@@ -54,7 +50,7 @@ async def until(what: str, condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.1)
 
 
-async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
+async def for_each[T](items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
     """Runs eight actions at a time, because each starts processes."""
     remaining = iter(items)
 

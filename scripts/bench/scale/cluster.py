@@ -34,7 +34,7 @@ def passes_readiness_probe(daemon: Daemon) -> bool:
     try:
         with without_proxy.open(f"http://{daemon.address}/readyz", timeout=DEADLINE):
             return True
-    except (urllib.error.URLError, ConnectionError):
+    except urllib.error.URLError, ConnectionError:
         return False
 
 

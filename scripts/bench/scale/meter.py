@@ -46,7 +46,7 @@ class Meter:
         self._stopped = threading.Event()
         self.reset()
 
-    def __enter__(self) -> "Meter":
+    def __enter__(self) -> Meter:
         threading.Thread(target=self._run, daemon=True).start()
         return self
 
@@ -80,7 +80,7 @@ class Meter:
                     continue
                 try:
                     stat = Path(f"/proc/{process.child.pid}/stat").read_text()
-                except (FileNotFoundError, ProcessLookupError):
+                except FileNotFoundError, ProcessLookupError:
                     continue
                 # The numbers are those of proc(5): 14 is utime, 15 is stime, and 24 is rss.
                 fields = dict(enumerate(stat.rpartition(")")[2].split(), start=3))

@@ -31,7 +31,7 @@ class Service:
         self._threads = ThreadPoolExecutor()
         self._candidates = [self._threads.submit(self._run, name) for name in ("a", "b")]
 
-    def __enter__(self) -> "Service":
+    def __enter__(self) -> Service:
         return self
 
     def __exit__(self, *_: object) -> None:

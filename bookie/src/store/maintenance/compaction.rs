@@ -81,9 +81,9 @@ impl FreeSpace {
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
     let mut history = History::default();
     let mut reclaim = Reclaim::default();
-    for round in 1_u32.. {
+    for round in (1..=RETRY_INTERVALS).cycle() {
         sleep(INTERVAL).await;
-        if round.is_multiple_of(RETRY_INTERVALS) {
+        if round == RETRY_INTERVALS {
             history.stuck.clear();
         }
         if let Err(refusal) = compact(&store, &free_space, &mut history, &mut reclaim).await {

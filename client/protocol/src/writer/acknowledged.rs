@@ -13,7 +13,7 @@ use crate::Stripes;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Acknowledged {
     stripes: Stripes,
-    ranges: SmallVec<[Range<u64>; 1]>,
+    ranges: SmallVec<Range<u64>, 1>,
 }
 
 impl Acknowledged {
@@ -28,7 +28,7 @@ impl Acknowledged {
         if merged.is_empty() {
             return;
         }
-        self.ranges.retain(|range| {
+        self.ranges.retain_mut(|range| {
             let is_apart = range.end < merged.start || merged.end < range.start;
             if !is_apart {
                 merged = merged.start.min(range.start)..merged.end.max(range.end);
@@ -48,7 +48,7 @@ impl Acknowledged {
     /// Forgets the entries before one.
     pub(super) fn forget_before(&mut self, entry: u64) {
         let due = self.stripes.first_from(entry);
-        self.ranges.retain(|range| {
+        self.ranges.retain_mut(|range| {
             range.start = range.start.max(due);
             range.start < range.end
         });

@@ -1,10 +1,8 @@
 """The blocking API."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
-from typing import TypeVar
+from typing import Self
 
 from . import _batch, _convert
 from ._callbacks import Callbacks
@@ -19,10 +17,6 @@ from ._reader import BaseConsumer, BaseReader, Source, parse_entries, parse_lead
 from ._values import Entry, Leader, Record
 from ._waiting_threads import WaitingThreads
 from ._writer import BaseAppend, BaseLedgerWriter, BaseLogWriter, BaseWriter
-
-T = TypeVar("T")
-R = TypeVar("R")
-W = TypeVar("W")
 
 
 class Append(BaseAppend):
@@ -119,7 +113,7 @@ class _Writer(BaseWriter):
 
     closed = blocking(BaseWriter._closed)
 
-    def _with_callbacks(self, operation: Operation[T], deadline: float) -> T:
+    def _with_callbacks[T](self, operation: Operation[T], deadline: float) -> T:
         """Runs an operation, and waits for the callbacks that were added before it."""
         count = self._callbacks.added
         try:
@@ -130,7 +124,7 @@ class _Writer(BaseWriter):
         self._callbacks.wait(count, deadline)
         return value
 
-    def __enter__(self: W) -> W:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, error_type: object, error: object = None, *_: object) -> None:
@@ -191,14 +185,14 @@ class LedgerWriter(BaseLedgerWriter, _Writer):
     writable = blocking(BaseLedgerWriter._writable)
 
 
-class Reader(BaseReader[T]):
+class Reader[T](BaseReader[T]):
     """An iterator over entries, records or leaders. After a retryable error, it continues at the same item."""
 
     def next(self, timeout: Timeout = None) -> T | None:
         """Returns the next item, or None at the end. After `timeout` seconds it raises `TimeoutError`."""
         return run(self._next(deadline_after(timeout)))
 
-    def __iter__(self: R) -> R:
+    def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
@@ -207,7 +201,7 @@ class Reader(BaseReader[T]):
             raise StopIteration
         return item
 
-    def __enter__(self: R) -> R:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -101,7 +101,7 @@ class Callbacks:
             self._changed.notify_all()
 
 
-_RUNNING: "weakref.WeakValueDictionary[int, Callbacks]" = weakref.WeakValueDictionary()
+_RUNNING: weakref.WeakValueDictionary[int, Callbacks] = weakref.WeakValueDictionary()
 
 
 def stop_all(deadline: float) -> None:

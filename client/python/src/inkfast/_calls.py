@@ -10,18 +10,14 @@ import inspect
 import math
 import time
 from collections.abc import Callable, Generator
-from typing import Any, ParamSpec, TypeAlias, TypeVar
+from typing import Any
 
 from . import _convert, _errors, _waits
 from ._errors import Code
 from ._native import lib
 
-P = ParamSpec("P")
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
-
-Operation: TypeAlias = Generator[tuple[int, float], None, T]
-Timeout: TypeAlias = _convert.Duration | None
+type Operation[T] = Generator[tuple[int, float], None, T]
+type Timeout = _convert.Duration | None
 
 # The fields of a failed call, each with the attribute of the exception.
 _ERROR_FIELDS = {"epoch": "epoch", "position": "position", "first": "first", "from": "start", "to": "end"}
@@ -91,7 +87,7 @@ def nothing(_: Result) -> None:
     """Decodes a result without fields."""
 
 
-def call(
+def call[T](
     decode: Callable[[Result], T],
     function: Callable[..., int],
     *arguments: int | bytes,
@@ -129,7 +125,7 @@ def deadline_after(timeout: Timeout) -> float:
     return math.inf if timeout is None else time.monotonic() + _convert.milliseconds("timeout", timeout) / 1000
 
 
-def run(operation: Operation[T]) -> T:
+def run[T](operation: Operation[T]) -> T:
     """Blocks until an operation has finished. An exception, such as KeyboardInterrupt, cancels it."""
     try:
         while True:
@@ -141,7 +137,7 @@ def run(operation: Operation[T]) -> T:
         operation.close()
 
 
-def publish(wrapper: F, operation: Callable[..., Any]) -> F:
+def publish[F: Callable[..., Any]](wrapper: F, operation: Callable[..., Any]) -> F:
     """Gives a wrapper the documentation and parameters of an operation, and its name without the underscore."""
     wrapper.__doc__ = operation.__doc__
     vars(wrapper)["__signature__"] = inspect.signature(operation).replace(return_annotation=inspect.Signature.empty)
@@ -149,7 +145,7 @@ def publish(wrapper: F, operation: Callable[..., Any]) -> F:
     return wrapper
 
 
-def blocking(operation: Callable[P, Operation[T]]) -> Callable[P, T]:
+def blocking[**P, T](operation: Callable[P, Operation[T]]) -> Callable[P, T]:
     """Turns an operation into a function that blocks."""
 
     def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:

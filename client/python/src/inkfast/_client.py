@@ -3,7 +3,7 @@
 import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Self
 
 from . import _convert, _events
 from ._calls import Operation, Result, Timeout, call, deadline_after, nothing, start
@@ -14,12 +14,8 @@ from ._native import Handle, lib
 from ._values import BookieInfo
 from ._writer import BaseLedgerWriter
 
-C = TypeVar("C", bound="BaseClient[Any, Any]")
-W = TypeVar("W", bound=BaseLedgerWriter)
-R = TypeVar("R", bound=BaseLedgerReader)
 
-
-class BaseClient(Generic[W, R]):
+class BaseClient[W: BaseLedgerWriter, R: BaseLedgerReader]:
     _ledger_writer_type: type[W]
     _ledger_reader_type: type[R]
 
@@ -35,7 +31,7 @@ class BaseClient(Generic[W, R]):
 
     @classmethod
     def _connect(
-        cls: type[C],
+        cls,
         config: FilePath | None = None,
         *,
         metastore: Sequence[str] | None = None,
@@ -58,7 +54,7 @@ class BaseClient(Generic[W, R]):
         rack: str | None = None,
         archive: FilePath | None = None,
         timeout: Timeout = None,
-    ) -> Operation[C]:
+    ) -> Operation[Self]:
         """Connects to a cluster.
 
         `config` is the path of a client.toml; by default, the environment variable INKFAST_CONFIG names it. Instead,

@@ -5,15 +5,12 @@ import operator
 import os
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
-
-Buffer: TypeAlias = bytes | bytearray | memoryview
-FilePath: TypeAlias = str | os.PathLike[str]
-Duration: TypeAlias = float | timedelta
-Time: TypeAlias = float | datetime
-Options: TypeAlias = dict[str, int | bytes]
+type Buffer = bytes | bytearray | memoryview
+type FilePath = str | os.PathLike[str]
+type Duration = float | timedelta
+type Time = float | datetime
+type Options = dict[str, int | bytes]
 
 _LIMIT = 1 << 63
 
@@ -92,6 +89,6 @@ def named_values(noun: str, values: Mapping[str, Buffer]) -> Options:
     return converted
 
 
-def options(convert: Callable[[str, T], int | bytes], **values: T | None) -> Options:
+def options[T](convert: Callable[[str, T], int | bytes], **values: T | None) -> Options:
     """Converts the options that are not None."""
     return {name: convert(name, value) for name, value in values.items() if value is not None}

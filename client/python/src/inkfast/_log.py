@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from types import EllipsisType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from . import _convert
 from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing, run
@@ -12,16 +12,12 @@ from ._reader import BaseConsumer, read_options, tail_options
 from ._values import LogInfo, LogOptions, Outcome, Properties, Record, Retention, Settings
 from ._writer import BaseLogWriter
 
-T = TypeVar("T")
-W = TypeVar("W", bound=BaseLogWriter)
-C = TypeVar("C", bound=BaseConsumer)
-
 _Converters = dict[str, Callable[[str, Any], int | bytes]]
 
 _YEAR_10000_US = 253_402_300_800_000_000
 
 
-class BaseLog(Generic[W, C]):
+class BaseLog[W: BaseLogWriter, C: BaseConsumer]:
     _writer_type: type[W]
     _consumer_type: type[C]
 
@@ -37,7 +33,7 @@ class BaseLog(Generic[W, C]):
     def __repr__(self) -> str:
         return f"<inkfast.Log {self.name!r}>"
 
-    def _call(
+    def _call[T](
         self,
         decode: Callable[[Result], T],
         function: Callable[..., int],
@@ -222,7 +218,7 @@ class BaseLog(Generic[W, C]):
 
 
 class BaseCursor:
-    def __init__(self, log: BaseLog[W, C], name: str) -> None:
+    def __init__(self, log: BaseLog[Any, Any], name: str) -> None:
         self._call = log._call
         encoded = _convert.text("the name of a cursor", name)
         self._name, self._log = (encoded, len(encoded)), log.name

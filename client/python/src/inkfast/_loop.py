@@ -8,17 +8,14 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from ._calls import Operation, publish
 from ._queue import Queue
 from ._waits import seconds_until
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 # Each loop owns its queue through the reader's callback, and releases it when it closes.
-_QUEUES: "weakref.WeakValueDictionary[weakref.ref[asyncio.AbstractEventLoop], Queue]" = weakref.WeakValueDictionary()
+_QUEUES: weakref.WeakValueDictionary[weakref.ref[asyncio.AbstractEventLoop], Queue] = weakref.WeakValueDictionary()
 
 
 def queue_of(loop: asyncio.AbstractEventLoop) -> Queue:
@@ -34,7 +31,7 @@ def _wake(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-async def until(future: asyncio.Future[T], deadline: float) -> T:
+async def until[T](future: asyncio.Future[T], deadline: float) -> T:
     """Waits for a future, or raises `TimeoutError` and cancels it."""
     if deadline == math.inf:
         return await future
@@ -47,7 +44,7 @@ async def until(future: asyncio.Future[T], deadline: float) -> T:
         future.cancel()
 
 
-async def run(operation: Operation[T]) -> T:
+async def run[T](operation: Operation[T]) -> T:
     """Waits until an operation has finished. Cancelling the task cancels it."""
     loop = asyncio.get_running_loop()
     queue = queue_of(loop)
@@ -74,7 +71,7 @@ def exception_around_loop() -> asyncio.Future[BaseException | None]:
     return future
 
 
-async def despite_cancellation(future: asyncio.Future[T]) -> T:
+async def despite_cancellation[T](future: asyncio.Future[T]) -> T:
     """Waits for a future in a task that was cancelled, and may be cancelled again."""
     while not future.done():
         with contextlib.suppress(asyncio.CancelledError):
@@ -82,7 +79,7 @@ async def despite_cancellation(future: asyncio.Future[T]) -> T:
     return future.result()
 
 
-def awaitable(operation: Callable[P, Operation[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+def awaitable[**P, T](operation: Callable[P, Operation[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Turns an operation into a coroutine function."""
 
     async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:

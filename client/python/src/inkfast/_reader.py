@@ -6,17 +6,14 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from itertools import starmap
-from typing import Generic, TypeAlias, TypeVar
 
 from . import _convert
 from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing
 from ._native import Handle, lib
 from ._values import Entry, Leader, Record
 
-T = TypeVar("T")
-
-Parser: TypeAlias = Callable[[bytes, int], list[T]]
-Source: TypeAlias = str | int
+type Parser[T] = Callable[[bytes, int], list[T]]
+type Source = str | int
 """The name of a log, or the id of a ledger."""
 
 # A record's header: position, epoch, time and length. An absent field has all bits set, and so reads as -1.
@@ -75,7 +72,7 @@ def parse_leaders(buffer: bytes, size: int) -> list[Leader]:
     return leaders
 
 
-class BaseReader(Generic[T]):
+class BaseReader[T]:
     def __init__(self, handle: Handle, parse: Parser[T], source: Source) -> None:
         self._handle = handle
         self._source = source

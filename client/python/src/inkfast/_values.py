@@ -3,7 +3,7 @@
 import builtins
 from collections.abc import Mapping
 from dataclasses import InitVar, dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -23,7 +23,7 @@ class Entry:
     @property
     def datetime(self) -> datetime:
         """The `time` in UTC."""
-        return datetime.fromtimestamp(self.time, timezone.utc)
+        return datetime.fromtimestamp(self.time, UTC)
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class Record:
     @property
     def datetime(self) -> datetime:
         """The `time` in UTC."""
-        return datetime.fromtimestamp(self.time, timezone.utc)
+        return datetime.fromtimestamp(self.time, UTC)
 
     def commands(self) -> list[bytes]:
         """Returns the commands of a batch. Raises `InvalidArgument` if the record is not exactly a batch."""
@@ -153,7 +153,7 @@ class Settings:
 
     if not TYPE_CHECKING:
 
-        def __new__(cls, *_positional: object, _given: frozenset[str] | None = None, **arguments: object) -> "Settings":
+        def __new__(cls, *_positional: object, _given: frozenset[str] | None = None, **arguments: object) -> Settings:
             settings = super().__new__(cls)
             given = frozenset(arguments)
             if _given is not None:

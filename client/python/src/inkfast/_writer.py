@@ -14,14 +14,14 @@ from ._values import Entry, LedgerMetadata, WriterStatus
 
 _END = field("end")
 
-WRITERS: "weakref.WeakValueDictionary[int, BaseWriter]" = weakref.WeakValueDictionary()
+WRITERS: weakref.WeakValueDictionary[int, BaseWriter] = weakref.WeakValueDictionary()
 """All writers of the process, by handle."""
 
 
 class BaseAppend:
     __slots__ = ("_writer", "position")
 
-    def __init__(self, writer: "BaseWriter", position: int) -> None:
+    def __init__(self, writer: BaseWriter, position: int) -> None:
         self._writer = writer
         self.position = position
 
@@ -146,7 +146,7 @@ class BaseWriter:
             return
         try:
             yield from self._finish(False, math.inf)
-        except (GeneratorExit, _errors.TimedOut):
+        except GeneratorExit, _errors.TimedOut:
             self.abort()
             raise
         except _errors.Forked:

@@ -4,13 +4,11 @@ Use each object in one event loop. Cancelling a wait for a confirmation or for a
 cancelled call may have taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from . import _batch, _convert
 from ._calls import Operation, Result, Timeout, deadline_after
@@ -39,10 +37,6 @@ __all__ = [
     "Reader",
     "connect",
 ]
-
-T = TypeVar("T")
-R = TypeVar("R")
-W = TypeVar("W")
 
 
 class Append(BaseAppend):
@@ -168,7 +162,7 @@ class _Writer(BaseWriter):
 
     closed = awaitable(BaseWriter._closed)
 
-    async def _with_callbacks(self, operation: Operation[T], deadline: float) -> T:
+    async def _with_callbacks[T](self, operation: Operation[T], deadline: float) -> T:
         """Runs an operation, and waits for the callbacks that were added before it."""
         callbacks = list(self._callbacks)
 
@@ -188,7 +182,7 @@ class _Writer(BaseWriter):
         await wait()
         return value
 
-    async def __aenter__(self: W) -> W:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, error_type: object, error: object = None, *_: object) -> None:
@@ -257,7 +251,7 @@ class LedgerWriter(BaseLedgerWriter, _Writer):
     writable = awaitable(BaseLedgerWriter._writable)
 
 
-class Reader(BaseReader[T]):
+class Reader[T](BaseReader[T]):
     """An async iterator over entries, records or leaders. After a retryable error, it continues at the same item."""
 
     async def next(self, timeout: Timeout = None) -> T | None:
@@ -265,7 +259,7 @@ class Reader(BaseReader[T]):
         deadline = deadline_after(timeout)
         return self._pop() or await run(self._next(deadline))
 
-    def __aiter__(self: R) -> R:
+    def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
@@ -274,7 +268,7 @@ class Reader(BaseReader[T]):
             raise StopAsyncIteration
         return item
 
-    async def __aenter__(self: R) -> R:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -1,7 +1,5 @@
 """A real cluster for tests."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors
@@ -111,7 +109,7 @@ class Cluster:
         with self._lock:
             try:
                 self._process.stdin.write(f"{command}\n".encode())
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 raise RuntimeError("the cluster has stopped, or belongs to the parent process") from None
             self._unanswered += 1
             deadline = time.monotonic() + _TIMEOUT

@@ -48,7 +48,7 @@ fn crash_tears_unsynced_writes() {
 fn crash_may_keep_an_overwritten_sector() {
     let disk = half_synced();
     let file = disk.open("file").unwrap();
-    for byte in [b'c', b'd'] {
+    for byte in *b"cd" {
         file.write_at(0, &[byte; 512]).unwrap();
     }
     let firsts: BTreeSet<u8> =

@@ -117,7 +117,7 @@ async fn append_all(session: &Session, log: &Log, writer: &LogWriter, window: us
                 break;
             }
         }
-        next = Some(position + 1).filter(|_| window > 1 || fastrand::u8(..8) > 0);
+        next = (window > 1 || fastrand::u8(..8) > 0).then_some(position + 1);
         if in_flight.len() >= window && !confirm_next(session, log, writer, &mut in_flight).await {
             break;
         }

@@ -66,7 +66,7 @@ pub(super) async fn run(
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct LiveEntries {
     ledger: LedgerId,
-    ids: SmallVec<[EntryId; 1]>,
+    ids: SmallVec<EntryId, 1>,
     record: RecordLocation,
 }
 

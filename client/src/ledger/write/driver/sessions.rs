@@ -36,7 +36,7 @@ impl Sessions {
     ) -> Self {
         Self {
             send_queue: SendQueue::new(replication),
-            tenures: ByPlace::from_elem(None, replication.ensemble()),
+            tenures: std::iter::repeat_n(None, replication.ensemble()).collect(),
             followed: Places::default(),
             label,
             era: bookies.connections().catalog().latest_era(),
@@ -53,7 +53,7 @@ impl Sessions {
     ) {
         self.send_queue.close_at_confirmed();
         self.send_queue = self.send_queue.successor(replication);
-        self.tenures = ByPlace::from_elem(None, replication.ensemble());
+        self.tenures = std::iter::repeat_n(None, replication.ensemble()).collect();
         self.label = label;
         self.era = bookies.connections().catalog().latest_era();
     }

@@ -176,7 +176,7 @@ impl PeerTransport for SilentMember {
     }
 
     async fn identify(&self, address: &str) -> Result<Uuid, String> {
-        let known = Some(OTHER.0).filter(|_| address == OTHER.1);
+        let known = (address == OTHER.1).then_some(OTHER.0);
         known.ok_or_else(|| "no answer".into())
     }
 }
