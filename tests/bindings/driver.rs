@@ -36,9 +36,16 @@ pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-/// Returns the directory in which cargo has built the shared library.
-fn libraries() -> PathBuf {
-    env::current_exe().unwrap().parent().unwrap().to_owned()
+/// Returns the directory in which cargo has last built the shared library. Each unit of this package has a directory
+/// `HASH/out`, and cargo does not tell a test that of the library.
+pub(crate) fn libraries() -> PathBuf {
+    let units = env::current_exe().unwrap().ancestors().nth(3).unwrap().read_dir().unwrap();
+    let built = units.filter_map(|unit| {
+        let directory = unit.unwrap().path().join("out");
+        let library = directory.join("libinkfast_c").with_extension(env::consts::DLL_EXTENSION);
+        Some((library.metadata().ok()?.modified().unwrap(), directory))
+    });
+    built.max().expect("cargo builds the library before its tests").1
 }
 
 /// Returns the directory with the programs of a release, or with the current ones.

@@ -109,7 +109,7 @@ fn programs_in_c_run() {
 #[cfg(target_os = "linux")]
 #[test]
 fn every_process_wide_value_was_reviewed() {
-    let library = std::env::current_exe().unwrap().with_file_name("libinkfast_c.so");
+    let library = driver::libraries().join("libinkfast_c.so");
     let mut nm = std::process::Command::new("nm");
     let output = nm.args(["--demangle", "--format=sysv"]).arg(library).output().unwrap();
     let symbols = String::from_utf8(output.stdout).unwrap();

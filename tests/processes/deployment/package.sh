@@ -25,6 +25,7 @@ TMPDIR=$PWD "${repository:?}/scripts/packaging/deb" next-command inkfast.deb
 process=$(bookie_process)
 scp inkfast.deb n2:
 archiver=systemd/system/inkfast-archiver.service
+# shellcheck disable=SC2029
 ssh n2 "sed -i 's|archive copy [^ ]*|archive copy s3://bucket|' /usr/lib/$archiver"
 ssh n2 dpkg -i inkfast.deb
 ssh n2 grep -q s3://bucket /etc/$archiver || fail "the upgrade has undone the archiver's setup"
