@@ -34,9 +34,9 @@ final class Threads {
             return false;
         }
         try {
-            var info = ManagementFactory.getThreadMXBean().getThreadInfo(thread.getId());
-            return info != null && info.getLockOwnerId() == Thread.currentThread().getId();
-        } catch (NoClassDefFoundError | SecurityException unavailable) {
+            var info = ManagementFactory.getThreadMXBean().getThreadInfo(thread.threadId());
+            return info != null && info.getLockOwnerId() == Thread.currentThread().threadId();
+        } catch (NoClassDefFoundError unavailable) {
             return false;
         }
     }
