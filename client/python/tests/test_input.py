@@ -75,7 +75,8 @@ class InputTest(TestCase):
         self.check(uses, [b"name", None, 1], ["", "a\0b", "\ud800"])
 
     def test_options(self):
-        self.check([self.log.set_options, lambda it: self.log.take_over(options=it)], [{}], [LogOptions(ack_quorum=4)])
+        uses = [self.log.set_options, lambda it: self.log.take_over(options=it)]
+        self.check(uses, [{}], [LogOptions(write_quorum=3, ack_quorum=4)])
         self.check([self.log.set_retention], [None, Retention(ignores_cursors="no")], [])
         self.check([inkfast.connect], [5], ["/nonexistent/client.toml"])
         self.check([lambda it: inkfast.connect(metastore=it)], ["127.0.0.1:1", [1], 5], [[]])

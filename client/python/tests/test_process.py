@@ -1,5 +1,6 @@
 """The binding never harms its process: at exit, after fork, or by leaking."""
 
+import ctypes
 import os
 import platform
 import select
@@ -11,6 +12,8 @@ import unittest
 from pathlib import Path
 
 from support import TIMEOUT, TestCase, cluster, times
+
+SYS_PIDFD_OPEN = 434
 
 
 class ProcessTest(TestCase):
@@ -70,7 +73,8 @@ class ProcessTest(TestCase):
         program = "import inkfast.testing as t; c = t.Cluster(); print(c._process.pid, c.config, flush=True); input()"
         with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
             pid, config = owner.stdout.readline().decode().split()
-            ended = os.pidfd_open(int(pid))
+            # Not every build of Python has os.pidfd_open.
+            ended = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, int(pid), 0)
             self.addCleanup(os.close, ended)
             owner.kill()
         self.assertTrue(select.select([ended], [], [], TIMEOUT)[0])

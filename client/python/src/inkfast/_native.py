@@ -77,6 +77,7 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_outcome": (_HANDLE, *_LOG, _NUMBER, _NUMBER),
     "inkfast_trim_forced": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_trim": (_HANDLE, *_LOG, _NUMBER),
+    "inkfast_trim_consumed": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_trim_older_us": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_roll": (_HANDLE, *_LOG),
     "inkfast_seal": (_HANDLE, *_LOG),
