@@ -5,7 +5,7 @@
 
 use std::future::pending;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -106,17 +106,20 @@ async fn supervise(
 ) -> Result<(), Error> {
     // The pause keeps growing, in case a directory passes the test and then fails at the start.
     let mut backoff = BACKOFF;
-    let mut is_declared = false;
+    // These directories have been missing since this process has recorded a rollback.
+    let mut declared = Vec::new();
     loop {
-        is_declared |= run.is_rolled_back;
+        if run.is_rolled_back {
+            declared.clone_from(&config.dirs);
+        }
+        declared.retain(|path| run.directories.open_directories().all(|open| open.path() != path));
         let reopened = {
             let (directories, catalog) = (run.directories.clone(), run.catalog.clone());
             let id = run.id;
-            let config = &config;
+            let (config, declared) = (&config, &declared);
             let backoff = &mut backoff;
             async move {
-                let disk =
-                    until_another_opens(config, (id, is_declared), &directories, backoff).await;
+                let disk = until_another_opens(config, (id, declared), &directories, backoff).await;
                 // A start needs the metastore, and the open directories are better than none.
                 while catalog.check_commits().await.is_err() {
                     backoff.wait().await;
@@ -144,11 +147,11 @@ async fn supervise(
     }
 }
 
-/// Waits until the store of a further directory of the bookie can be opened, and returns its disk. `is_declared` says
-/// that this process has recorded a rollback for all missing directories.
+/// Waits until the store of a further directory of the bookie can be opened, and returns its disk. This process has
+/// recorded a rollback of the `declared` directories.
 async fn until_another_opens(
     config: &Config,
-    (bookie, is_declared): (BookieId, bool),
+    (bookie, declared): (BookieId, &[PathBuf]),
     directories: &LedgerDirectories,
     backoff: &mut Backoff,
 ) -> Weak<dyn Disk> {
@@ -160,6 +163,7 @@ async fn until_another_opens(
     loop {
         backoff.wait().await;
         for path in &missing {
+            let is_declared = declared.contains(path);
             if let Some(disk) = try_open(config, (bookie, is_declared), directories, path).await {
                 tracing::info!(dir = %path.display(), "the directory is usable again: restarting with it");
                 return disk;

@@ -71,13 +71,11 @@ pub(crate) async fn announce(place: Place) {
     let Place { local, consensus, .. } = &place;
     let id = local.identity.id;
     let mut backoff = ANNOUNCE_BACKOFF;
-    // Once the cluster has the new address, a process that returns to the old one is the outdated one.
-    let mut has_moved = false;
     loop {
         // There is also nothing to announce if the membership does not list this member.
         let listed = consensus.status().members.into_iter().find(|member| member.id == id);
         let Some(listed) = listed.filter(|listed| listed.address != local.address) else { return };
-        if !has_moved && place.yield_to_original(&listed.address).await {
+        if place.yield_to_original(&listed.address).await {
             return;
         }
 
@@ -95,8 +93,8 @@ pub(crate) async fn announce(place: Place) {
             Err(error) => {
                 tracing::warn!(%error, "announcing this member's new address failed, retrying");
             }
-            // The loop ends once this member's own copy of the membership shows the new address.
-            Ok(()) => has_moved = true,
+            // A second announcement could undo a later move, which this member's copy of the membership lacks too.
+            Ok(()) => return,
         }
         backoff.wait().await;
     }

@@ -72,10 +72,14 @@ impl Replacement<'_> {
             if !is_start_accepted || !(has_end || target.before == Some(Bound::Position(end))) {
                 let command = CommandLine::new("archive restore").arg(archive).arg(name);
                 let command = command.flag("--replace").option("--from", start);
+                let copied = match copied_end > first {
+                    true => format!(" (the log has {first}..{copied_end} so far)"),
+                    false => String::new(),
+                };
                 return Err(Error::Invalid(format!(
-                    "log {name} is being replaced by the records {first}..{}, but of these, the archive {archive} can \
-                     restore only {start}..{end}: check the URL, and put its objects back, or give the other records \
-                     up with `{}`",
+                    "log {name} is being replaced by the records {first}..{}{copied}, but of these, the archive \
+                     {archive} can restore only {start}..{end}: check the URL, and put its objects back, or give the \
+                     other records up with `{}`",
                     state.end,
                     command.option("--before", end)
                 )));
