@@ -69,11 +69,11 @@
       <version>${bookkeeper.version}</version>
       <scope>test</scope>
     </dependency>
-    <!-- The managed ledger's tests need TestNG, so all tests here use it. -->
+    <!-- The managed ledger's tests need this release of TestNG, so all tests here use it. -->
     <dependency>
       <groupId>org.testng</groupId>
       <artifactId>testng</artifactId>
-      <version>7.13.0</version>
+      <version>7.7.1</version>
       <scope>test</scope>
       <exclusions>
         <exclusion><groupId>org.slf4j</groupId><artifactId>*</artifactId></exclusion>
