@@ -255,6 +255,11 @@ impl LedgerDirectories {
         self.ledger_store(number, None)
     }
 
+    /// Like [`store`](Self::store), for a read of what the store has already.
+    pub(crate) fn store_with_number(&self, number: usize) -> &Store {
+        &self.0.open[number].store
+    }
+
     pub(crate) fn open_directories(&self) -> impl Iterator<Item = &OpenDirectory> {
         self.0.open.iter()
     }
@@ -461,7 +466,7 @@ impl LedgerDirectories {
     }
 
     /// Returns whether all ledgers are in the same directory.
-    fn is_single(&self) -> bool {
+    pub(crate) fn is_single(&self) -> bool {
         self.0.open.len() == 1 && !self.has_unavailable()
     }
 

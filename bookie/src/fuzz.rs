@@ -126,7 +126,7 @@ fn a_journal_file() -> Vec<u8> {
     runtime.block_on(async {
         let (appender, mut completions) = tail.start(Executor::Inline);
         for id in 0..6 {
-            let payloads = [2 * id, 2 * id + 1].map(|id| an_entry(id).encoded().clone()).into();
+            let payloads = [2 * id, 2 * id + 1].map(|id| an_entry(id).encoded()).into();
             appender.push(journal::Append { kind: record::ENTRY, payloads, token: () });
             assert!(completions.next().await.unwrap().is_some());
         }
@@ -173,7 +173,7 @@ fn an_identity() -> Vec<u8> {
 }
 
 fn a_payload() -> Vec<u8> {
-    [&[record::ENTRY][..], an_entry(3).encoded()].concat()
+    [&[record::ENTRY][..], &an_entry(3).encoded()].concat()
 }
 
 /// Flips bits, copies a range to another offset, and truncates. Flips and copies begin at bytes

@@ -12,7 +12,7 @@
 //! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 //! A *run* is one or more consecutive entries of a ledger that are stored as one record, and so have one location.
 //!
-//! All calls block, and so does dropping the last handle.
+//! All calls block, and so does dropping the last handle. The exceptions are those that use only the cached rows.
 //!
 //! Not here: the changes since the last checkpoint, and the rebuild from the journal.
 
@@ -37,6 +37,7 @@ mod location_rows;
 mod lookups;
 mod omission;
 mod pages;
+mod row_cache;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ use location_rows::LOCATIONS;
 pub(crate) use lookups::Lookups;
 pub(crate) use omission::IndexOmission;
 use pages::Pages;
+use row_cache::{CachedLocations, RowCache};
 use rows::{JOURNAL_FILES, LEDGERS, META};
 
 pub(crate) const FILE: &str = "index.redb";
@@ -57,10 +59,15 @@ pub(crate) const FILE: &str = "index.redb";
 pub(crate) const NEW_FILE: &str = "index.redb.new";
 /// Locations that [`Index::for_each_location`] holds in memory.
 const LOCATIONS_AT_ONCE: usize = if cfg!(test) { 100 } else { 4096 };
+/// This part of the index's memory is for decoded rows, and the rest for pages.
+const ROWS_PART: usize = 4;
 
 /// The index of one journal. Clones share the database; dropping the last one closes it.
 #[derive(Clone)]
-pub(crate) struct Index(Arc<IndexDatabase>);
+pub(crate) struct Index {
+    database: Arc<IndexDatabase>,
+    rows: Arc<RowCache>,
+}
 
 impl Index {
     /// Opens the index of a journal, or creates an empty one. It takes about `cache_bytes` of memory,
@@ -72,23 +79,29 @@ impl Index {
         journal: Uuid,
         cache_bytes: usize,
     ) -> Result<Self, IndexError> {
-        match disk.open(FILE) {
+        let rows = Arc::new(RowCache::new(cache_bytes / ROWS_PART));
+        let cache_bytes = cache_bytes - cache_bytes / ROWS_PART;
+        let database = match disk.open(FILE) {
             Ok(file) => {
                 // After a failed fsync, the page cache may hold pages that never reached the disk.
                 file.drop_lost_pages()?;
                 let pages = Pages::open(Arc::clone(&file), journal)?;
-                let database = IndexDatabase::new(file, journal, cache_bytes, pages)?;
-                Ok(Self(Arc::new(database)))
+                IndexDatabase::new(file, journal, cache_bytes, pages)?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Self::create(disk, journal, cache_bytes)
+                Self::create(disk, journal, cache_bytes)?
             }
-            Err(error) => Err(error.into()),
-        }
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Self { database: Arc::new(database), rows })
     }
 
     /// Creates an empty index under a temporary name, and renames it once it is complete.
-    fn create(disk: &dyn Disk, journal: Uuid, cache_bytes: usize) -> Result<Self, IndexError> {
+    fn create(
+        disk: &dyn Disk,
+        journal: Uuid,
+        cache_bytes: usize,
+    ) -> Result<IndexDatabase, IndexError> {
         // An interrupted attempt may have left this file behind.
         remove_file(disk, NEW_FILE)?;
         let file = disk.create(NEW_FILE)?;
@@ -107,7 +120,7 @@ impl Index {
 
         disk.rename(NEW_FILE, FILE)?;
         disk.sync_names()?;
-        Ok(Self(Arc::new(database)))
+        Ok(database)
     }
 
     /// Removes the index, if there is one. The next [`open`](Self::open) creates an empty one.
@@ -128,7 +141,7 @@ impl Index {
         // A packed location is that of a run. Storing one raises the file's format version.
         let mut locations = checkpoint.entries.values().flatten();
         let has_runs = locations.any(|(_, location)| location.is_packed());
-        self.0.write(has_runs, |tables| {
+        let committed = self.database.write(has_runs, |tables| {
             let mut meta = tables.open_table(META)?;
             if let Some(position) = rows::position(&meta)?
                 && checkpoint.position < position
@@ -154,7 +167,7 @@ impl Index {
 
             // `may_have` uses this exclusive bound to rule out newer ledgers without a disk read.
             let highest_ledger = ledgers.last()?.map_or(0, |(id, _)| id.value());
-            self.0.ledgers_end.fetch_max(highest_ledger.saturating_add(1), Ordering::SeqCst);
+            self.database.ledgers_end.fetch_max(highest_ledger.saturating_add(1), Ordering::SeqCst);
 
             let mut location_table = tables.open_table(LOCATIONS)?;
             for ledger in &checkpoint.emptied {
@@ -166,20 +179,25 @@ impl Index {
                 // An emptied ledger also loses the entries that are new in this checkpoint.
                 if !checkpoint.emptied.contains(ledger) {
                     location_rows::insert(&mut location_table, *ledger, entries, &mut delta)?;
+                    delta.add_scattered(entries);
                 }
             }
             rows::set_journal_files(&mut tables.open_table(JOURNAL_FILES)?, checkpoint, &delta)
-        })
+        });
+        // A commit that has failed may be on disk too.
+        let Checkpoint { ledgers, entries, emptied, .. } = checkpoint;
+        self.rows.on_commit(ledgers.keys().chain(entries.keys()).chain(emptied).copied());
+        committed
     }
 
     /// Waits until the file is found to be damaged.
     pub(crate) async fn corrupt(&self) {
-        self.0.corrupt().await;
+        self.database.corrupt().await;
     }
 
     /// Returns the position up to which the index knows the journal; none before the first checkpoint.
     pub(crate) fn replay_start(&self) -> Result<Option<ReplayStart>, IndexError> {
-        self.0.read(|tables| {
+        self.database.read(|tables| {
             let journal_files = rows::journal_files(&tables.open_table(JOURNAL_FILES)?)?;
             let files = journal_files.into_iter().map(|(it, info)| (it, info.bytes)).collect();
             let position = rows::position(&tables.open_table(META)?)?;
@@ -189,19 +207,19 @@ impl Index {
 
     /// Returns the records that the index lacks before its position; none if it is complete.
     pub(crate) fn omission(&self) -> Result<Option<IndexOmission>, IndexError> {
-        self.0.read(|tables| omission::omission(&tables.open_table(META)?))
+        self.database.read(|tables| omission::omission(&tables.open_table(META)?))
     }
 
     /// Returns the journal files that existed at the index's position.
     pub(crate) fn journal_files(
         &self,
     ) -> Result<BTreeMap<JournalFileNumber, JournalFileInfo>, IndexError> {
-        self.0.read(|tables| rows::journal_files(&tables.open_table(JOURNAL_FILES)?))
+        self.database.read(|tables| rows::journal_files(&tables.open_table(JOURNAL_FILES)?))
     }
 
     /// Returns false if a ledger is newer than all in the index. Unlike a lookup, this never waits for the disk.
     pub(crate) fn may_have(&self, id: LedgerId) -> bool {
-        let end = self.0.ledgers_end.load(Ordering::SeqCst);
+        let end = self.database.ledgers_end.load(Ordering::SeqCst);
         end == 0 || id.get() < end
     }
 
@@ -210,12 +228,32 @@ impl Index {
         self.look_up(|lookups| lookups.ledger(id))
     }
 
+    /// Like [`ledger`](Self::ledger), and caches the row.
+    pub(crate) fn ledger_for_read(&self, id: LedgerId) -> Result<Option<StoredLedger>, IndexError> {
+        let generation = self.rows.generation();
+        Ok(self.ledger(id)?.inspect(|stored| self.rows.insert_ledger(generation, id, stored)))
+    }
+
+    /// Maps the state of a ledger, if its row is cached.
+    pub(crate) fn cached_ledger<T>(
+        &self,
+        id: LedgerId,
+        map: impl FnOnce(&StoredLedger) -> T,
+    ) -> Option<T> {
+        self.rows.ledger(id, map)
+    }
+
+    /// Returns the locations of a ledger's entries, as far as their rows are cached.
+    pub(crate) fn cached_locations(&self, ledger: LedgerId) -> CachedLocations<'_> {
+        self.rows.locations(ledger)
+    }
+
     /// Runs lookups in one transaction, which costs less than one for each.
     pub(crate) fn look_up<T>(
         &self,
         work: impl FnOnce(&Lookups) -> Result<T, IndexError>,
     ) -> Result<T, IndexError> {
-        self.0.read(|tables| work(&Lookups::new(tables)?))
+        self.database.read(|tables| work(&Lookups::new(tables)?))
     }
 
     /// Returns the states of up to `max` ledgers, in order, that follow `after`.
@@ -227,7 +265,7 @@ impl Index {
         max: usize,
     ) -> Result<Vec<(LedgerId, StoredLedger)>, IndexError> {
         let first_id = after.map_or(0, |after| after.get() + 1);
-        self.0.read(|tables| {
+        self.database.read(|tables| {
             let table = tables.open_table(LEDGERS)?;
             let ledgers = table.range(first_id..)?.take(max).map(|row| {
                 let (id, row) = row?;
@@ -274,8 +312,22 @@ impl Index {
         first: EntryId,
         visit: impl FnMut(EntryId, EntryLocation) -> bool,
     ) -> Result<(), IndexError> {
-        self.0.read(|tables| {
-            location_rows::scan(&tables.open_table(LOCATIONS)?, ledger, first, visit)
+        self.database.read(|tables| {
+            location_rows::scan(&tables.open_table(LOCATIONS)?, ledger, first, visit, |_| {})
+        })
+    }
+
+    /// Like [`scan`](Self::scan), and caches the rows.
+    pub(crate) fn scan_for_read(
+        &self,
+        ledger: LedgerId,
+        first: EntryId,
+        visit: impl FnMut(EntryId, EntryLocation) -> bool,
+    ) -> Result<(), IndexError> {
+        let generation = self.rows.generation();
+        let cache = |row: &[_]| self.rows.insert_locations(generation, ledger, row);
+        self.database.read(|tables| {
+            location_rows::scan(&tables.open_table(LOCATIONS)?, ledger, first, visit, cache)
         })
     }
 

@@ -125,6 +125,7 @@ pub use limits::{APPEND_BYTES_MAX, BATCH_BYTES_MAX, JOURNAL_FILE_BYTES_MAX, QUEU
 pub use position::{JournalFileNumber, JournalPosition, RecordLocation};
 pub use queue::{Appender, Completions, JournalFailed};
 pub(crate) use read_throttle::{ReadKind, SHORT_READS_MAX};
+pub(crate) use reader::{Attempt, scattered_bytes};
 pub use reader::{ReadError, Reader};
 pub(crate) use record::KIND_DROPPED;
 pub use record::PAYLOAD_BYTES_MAX;

@@ -63,6 +63,9 @@ pub struct SegmentRow {
     /// The other reasons to keep the journal file, such as the fence of a ledger.
     #[prost(uint32, tag = "4")]
     pub pins: u32,
+    /// The bytes of entries that were scattered when they were indexed.
+    #[prost(uint32, tag = "5")]
+    pub scattered_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedgerRow {

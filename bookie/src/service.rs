@@ -35,6 +35,7 @@ mod read;
 mod read_memory;
 mod replicas;
 mod restore;
+mod short_reads;
 pub(crate) mod writers;
 
 /// Serves the streams of one connection.
@@ -88,6 +89,7 @@ impl Service for BookieService {
                 }
                 kind::OPEN_SESSION => bookie.serve_adds(frame, stream).await,
                 kind::READ => bookie.serve_reads(frame, stream).await,
+                kind::SHORT_READ => bookie.serve_short_reads(frame, stream).await,
                 kind::FENCE => {
                     respond(stream, kind::FENCE_STATUS, bookie.fence(&frame).await).await
                 }

@@ -48,10 +48,11 @@ pub(crate) use commands::{AddRequest, Outcome, Outcomes, Presence, Prognosis};
 pub(crate) use holdings::HOLDINGS_MAX;
 pub(crate) use inventory::STEP_ENTRIES;
 pub(crate) use ledgers::LedgerStatus;
-pub(crate) use located::{LocatedRun, RangeSearch, into_runs};
+pub(crate) use located::{LocatedRun, RangeSearch, ShortLookup, into_runs};
 pub(crate) use progress::Progress;
 pub(crate) use read::{ReadOptions, ReadPart, next_read};
 pub(crate) use share::Share;
+pub(crate) use short_reads::{Awaited, PendingRead, read_bytes};
 
 mod commands;
 mod ends;
@@ -71,6 +72,7 @@ mod reopening;
 mod replay;
 mod share;
 mod share_size;
+mod short_reads;
 mod supervisor;
 mod task;
 #[cfg(test)]
@@ -321,7 +323,10 @@ impl Store {
         if !index.may_have(ledger) {
             return Ok(None);
         }
-        self.query(index, move |index| index.ledger(ledger)).await
+        if let Some(stored) = index.cached_ledger(ledger, StoredLedger::clone) {
+            return Ok(Some(stored));
+        }
+        self.query(index, move |index| index.ledger_for_read(ledger)).await
     }
 
     /// Follows the progress of a ledger, which need not exist yet. The channel ends with the store.

@@ -57,6 +57,8 @@ pub(crate) mod read_stream;
 mod ready_list;
 mod registry;
 mod send_queue;
+mod short_queues;
+mod short_stream;
 #[cfg(test)]
 pub(crate) mod test_bookie;
 #[cfg(test)]

@@ -86,7 +86,7 @@ impl AddStream {
             length: 0,
             written_at_ms: 0,
         };
-        let body = Entry::encode(header, &[b'x'; 1000]).encoded().clone();
+        let body = Entry::encode(header, &[b'x'; 1000]).encoded();
         self.0.sender.send(&Frame { kind: kind::ENTRY, body }).await.unwrap();
         let answer = next(&mut self.0).await.unwrap();
         assert_eq!(answer.kind, kind::ADDED);

@@ -40,6 +40,7 @@ mod roll;
 mod rollbacks;
 mod runs;
 mod shared_volumes;
+mod short_reads;
 mod silence;
 mod slow_links;
 mod slow_reads;

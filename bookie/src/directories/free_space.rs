@@ -145,6 +145,7 @@ impl SpaceGauge {
         *last = Measurement { space, level, at: Some(Instant::now()), ..Measurement::default() };
         self.free_space.send_replace(FreeSpace {
             bytes: space.free_bytes,
+            room_bytes: space.free_bytes.saturating_sub(watermarks.plenty_above),
             is_low: space.free_bytes <= watermarks.plenty_above,
             refuses_writers: level != SpaceLevel::Plenty,
         });

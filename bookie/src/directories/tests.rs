@@ -160,7 +160,7 @@ fn entry(ledger: u64, entry: u64) -> Entry {
 
 async fn add(store: &LedgerStore, source: &Arc<AddSource>, entry: Entry) -> Result<(), Refusal> {
     let (outcomes, mut received) = mpsc::unbounded_channel();
-    store.admit(source, std::iter::empty(), entry.encoded().len())?;
+    store.admit(source, std::iter::empty(), entry.encoded_bytes())?;
     store.add(&mut vec![AddRequest::first(source, entry)], &outcomes).await?;
     received.recv().await.unwrap().result.map(drop)
 }

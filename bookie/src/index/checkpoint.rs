@@ -40,6 +40,8 @@ pub(crate) struct JournalFileInfo {
     /// Other reasons to keep the journal file: one for each ledger whose state (writer, fence, deletion)
     /// has a record there, and one each time that damage was found there which the index lacks.
     pub(crate) pins: u32,
+    /// The bytes of entries that sorting would let a reader get with far fewer accesses. Deletions do not lower it.
+    pub(crate) scattered_bytes: u32,
     /// When the journal file was last read to its end at that time and found sound, in Unix milliseconds.
     pub(crate) verified_at_ms: Option<u64>,
 }

@@ -10,9 +10,9 @@ use inkfast_protocol::EntryId;
 use super::checkpoint::JournalFileInfo;
 use super::error::IndexError;
 use super::location::EntryLocation;
-use crate::journal::JournalFileNumber;
+use crate::journal::{JournalFileNumber, scattered_bytes};
 
-/// The changes of [`JournalFileInfo::live_bytes`] and [`JournalFileInfo::pins`] in one checkpoint.
+/// The changes of the counts of each [`JournalFileInfo`] in one checkpoint.
 #[derive(Default)]
 pub(super) struct LiveBytesDelta(BTreeMap<JournalFileNumber, JournalFileDelta>);
 
@@ -20,6 +20,7 @@ pub(super) struct LiveBytesDelta(BTreeMap<JournalFileNumber, JournalFileDelta>);
 struct JournalFileDelta {
     live_bytes: i64,
     pins: i64,
+    scattered_bytes: u32,
 }
 
 impl LiveBytesDelta {
@@ -32,6 +33,16 @@ impl LiveBytesDelta {
             entries.iter().map(|(entry, _)| location.live_bytes(*entry)).sum()
         };
         self.of(location.record.file).live_bytes += i64::from(bytes);
+    }
+
+    /// Notes how scattered the new entries of one ledger are.
+    pub(super) fn add_scattered(&mut self, entries: &[(EntryId, EntryLocation)]) {
+        let runs = entries.chunk_by(|one, next| one.1 == next.1);
+        let records = Vec::from_iter(runs.map(|run| run[0].1.record));
+        for in_file in records.chunk_by(|one, next| one.file == next.file) {
+            let sum = &mut self.of(in_file[0].file).scattered_bytes;
+            *sum = sum.saturating_add(scattered_bytes(in_file));
+        }
     }
 
     /// Subtracts an entry that was moved or deleted.
@@ -74,6 +85,7 @@ impl LiveBytesDelta {
         };
         info.live_bytes = checked_add(info.live_bytes, delta.live_bytes)?;
         info.pins = checked_add(info.pins, delta.pins)?;
+        info.scattered_bytes = info.scattered_bytes.saturating_add(delta.scattered_bytes);
         Ok(())
     }
 

@@ -47,18 +47,21 @@ pub(super) fn first_ending_from(
     Ok(Some(LocationRow::decode(key.value(), row.value())?))
 }
 
-/// Visits the entries of a ledger from `first` on, in ascending order, while `visit` returns true.
+/// Visits the entries of a ledger from `first` on, in ascending order, while `visit` returns true. `on_row` gets
+/// all entries of each row first.
 pub(super) fn scan(
     rows: &impl ReadableTable<RowKey, &'static [u8]>,
     ledger: LedgerId,
     first: EntryId,
     mut visit: impl FnMut(EntryId, EntryLocation) -> bool,
+    mut on_row: impl FnMut(&[(EntryId, EntryLocation)]),
 ) -> Result<(), IndexError> {
     for row in rows.range((ledger.get(), first.get())..=(ledger.get(), u64::MAX))? {
         let (key, row) = row?;
-        let entries = LocationRow::decode(key.value(), row.value())?.entries.into_iter();
+        let entries = LocationRow::decode(key.value(), row.value())?.entries;
+        on_row(&entries);
         // The first row may begin before `first`.
-        for (entry, location) in entries.skip_while(|(entry, _)| *entry < first) {
+        for (entry, location) in entries.into_iter().skip_while(|(entry, _)| *entry < first) {
             if !visit(entry, location) {
                 return Ok(());
             }

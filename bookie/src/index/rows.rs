@@ -50,8 +50,8 @@ pub(super) fn journal_files(
         let (key, row) = row?;
         let number = JournalFileNumber(key.value());
         let row: SegmentRow = decode_row(&number.0.to_le_bytes(), row.value(), number)?;
-        let SegmentRow { bytes, live_bytes, verified_at_ms, pins } = row;
-        Ok((number, JournalFileInfo { bytes, live_bytes, pins, verified_at_ms }))
+        let SegmentRow { bytes, live_bytes, verified_at_ms, pins, scattered_bytes } = row;
+        Ok((number, JournalFileInfo { bytes, live_bytes, pins, scattered_bytes, verified_at_ms }))
     });
     rows.collect()
 }
@@ -76,8 +76,8 @@ pub(super) fn set_journal_files(
         info.verified_at_ms = verified.get(&number).copied().or(info.verified_at_ms);
         delta.apply(number, &mut info)?;
         if old_rows.get(&number) != Some(&info) {
-            let JournalFileInfo { bytes, live_bytes, pins, verified_at_ms } = info;
-            let row = SegmentRow { bytes, live_bytes, verified_at_ms, pins };
+            let JournalFileInfo { bytes, live_bytes, pins, scattered_bytes, verified_at_ms } = info;
+            let row = SegmentRow { bytes, live_bytes, verified_at_ms, pins, scattered_bytes };
             table.insert(number.0, encode_row(&number.0.to_le_bytes(), &row).as_slice())?;
         }
         new_rows.insert(number, info);

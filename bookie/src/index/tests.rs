@@ -127,6 +127,7 @@ impl Model {
                 live_bytes: live.map(|location| location.record.stored_bytes()).sum(),
                 pins: u32::try_from(states.count()).unwrap()
                     + self.corrupt.get(number).copied().unwrap_or_default(),
+                scattered_bytes: 0,
                 verified_at_ms: self.verified.get(number).copied(),
             };
             (*number, info)
@@ -141,7 +142,7 @@ impl Model {
             index.replay_start()?,
             self.position.map(|position| ReplayStart { position, files: journal_files })
         );
-        assert_eq!(index.journal_files()?, self.infos());
+        assert_eq!(exact_part(index.journal_files()?), self.infos());
         assert_eq!(index.omission()?, self.omission);
         let all: Vec<_> = self.ledgers.clone().into_iter().collect();
         let mut found = Vec::new();
@@ -232,6 +233,14 @@ fn any_checkpoint() -> impl Strategy<Value = Checkpoint> {
     )
 }
 
+/// Leaves out the estimate of scattered bytes, which depends on how the entries were divided into checkpoints.
+fn exact_part(
+    mut infos: BTreeMap<JournalFileNumber, JournalFileInfo>,
+) -> BTreeMap<JournalFileNumber, JournalFileInfo> {
+    infos.values_mut().for_each(|info| info.scattered_bytes = 0);
+    infos
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: if measure::long() { 240 } else { 8 },
@@ -253,7 +262,7 @@ proptest! {
             } else {
                 let infos = index.commit(&checkpoint).unwrap();
                 model.commit(&checkpoint);
-                prop_assert_eq!(infos, model.infos());
+                prop_assert_eq!(exact_part(infos), model.infos());
             }
             if reopens {
                 drop(index);
@@ -324,7 +333,7 @@ fn row_lengths(index: &Index, id: u64) -> Vec<usize> {
     let mut rows = Vec::new();
     let mut next = EntryId::FIRST;
     index
-        .0
+        .database
         .read(|transaction| {
             let table = transaction.open_table(LOCATIONS)?;
             while let Some(row) = location_rows::first_ending_from(&table, ledger(id), next)? {

@@ -59,6 +59,8 @@ pub(crate) struct ReadThrottle {
     /// There are [`SHORT_READS_MAX`] permits. A read takes more of them if fewer reads are to run at once.
     short_threads: Arc<Semaphore>,
     long_threads: Arc<Semaphore>,
+    /// These wait for reads that count already, which must not queue behind the threads of those that wait for them.
+    begun_threads: Arc<Semaphore>,
     /// The read that is admitted next holds this lock, which is fair.
     turn: tokio::sync::Mutex<()>,
     /// Wakes that read.
@@ -97,6 +99,7 @@ impl ReadThrottle {
         Arc::new(Self {
             short_threads: Arc::new(Semaphore::new(SHORT_READS_MAX as usize)),
             long_threads: Arc::new(Semaphore::new(LONG_READS_MAX as usize)),
+            begun_threads: Arc::new(Semaphore::new(SHORT_READS_MAX as usize)),
             turn: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             disk: Mutex::new(DiskState {
@@ -152,6 +155,29 @@ impl ReadThrottle {
             }
             let _ = timeout(RECHECK_INTERVAL, self.changed.notified()).await;
         }
+    }
+
+    /// Returns whether a read would be admitted at once.
+    pub(super) fn has_room(&self) -> bool {
+        let disk = self.disk.lock();
+        disk.admitted_bytes == 0
+            || (disk.admitted_bytes < disk.limit.bytes(Instant::now())
+                && self.turn.try_lock().is_ok())
+    }
+
+    /// Counts an access that the system has begun while there [was room](Self::has_room).
+    pub(super) fn count_begun(self: &Arc<Self>, bytes: u32) -> Admission {
+        let mut disk = self.disk.lock();
+        let number = disk.count(bytes);
+        disk.has_reached_limit |= disk.admitted_bytes >= disk.limit.bytes(Instant::now());
+        let kind = ReadKind::Short;
+        Admission { throttle: Arc::clone(self), kind, number, bytes, _thread: None }
+    }
+
+    /// Waits for a thread that may wait for such accesses.
+    pub(super) async fn thread_for_begun(&self) -> OwnedSemaphorePermit {
+        let acquiring = Arc::clone(&self.begun_threads).acquire_owned();
+        acquiring.await.expect("the semaphore is never closed")
     }
 
     /// Notes that the compaction of a journal file begins.

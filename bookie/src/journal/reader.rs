@@ -15,6 +15,7 @@ use bytes::{BufMut, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
+use tokio::task::coop::consume_budget;
 use uuid::Uuid;
 
 use self::shared_blocks::SharedBlocks;
@@ -26,6 +27,9 @@ use super::read_throttle::{LONG_READS_MAX, ReadKind, ReadThrottle};
 use super::record::{self, HEADER_BYTES, RecordHeader};
 use super::tail_cache::TailCache;
 
+pub(crate) use resident::Attempt;
+
+mod resident;
 mod shared_blocks;
 mod urgent;
 
@@ -43,6 +47,10 @@ const DIRECT_BYTES_MIN: u32 = 64 << 10;
 /// Records with at most this much between them are read with one access: it is cheaper to read the
 /// gap than to access the disk again.
 const SKIPPED_BYTES_MAX: u32 = 4 << 10;
+/// An access that returns fewer bytes is wasteful.
+const EFFICIENT_BYTES_MIN: u32 = 32 << 10;
+/// Records are scattered if they need at least this many wasteful accesses.
+const SCATTERED_ACCESSES_MIN: usize = 4;
 
 /// Reads records at their locations. Clones share the open files and the cache.
 #[derive(Clone)]
@@ -108,7 +116,15 @@ impl Reader {
             let mut payloads = Vec::with_capacity(on_disk.len());
             while payloads.len() < on_disk.len() {
                 let unread = &on_disk[payloads.len()..];
-                payloads.extend(self.read_admitted(unread, headroom).await);
+                // Reads from memory never wait, and must still let the appends pass.
+                consume_budget().await;
+                let mut attempt = self.try_read(unread, headroom, DIRECT_BYTES_MIN);
+                if attempt.begun_count() > 0 {
+                    self.await_begun(&mut [&mut attempt]).await;
+                } else if attempt.payloads.is_empty() {
+                    attempt.payloads = self.read_admitted(unread, headroom).await;
+                }
+                payloads.extend(attempt.payloads);
             }
             payloads
         };
@@ -130,7 +146,9 @@ impl Reader {
 
         // The job owns the admission, so that a read still counts if its caller gives up while the disk works.
         let files = Arc::clone(&self.files);
-        let job = move || (files.read_many(&admitted, headroom, SKIPPED_BYTES_MAX), admission);
+        let job = move || {
+            (files.read_many(&admitted, headroom, SKIPPED_BYTES_MAX, DIRECT_BYTES_MIN), admission)
+        };
         let (output, elapsed) = self.executor.run_timed(job).await;
         let (payloads, _admission) = output;
         // The throttle estimates the disk's latency from short accesses only.
@@ -262,18 +280,20 @@ impl ReadBuffer {
 
 impl OpenFiles {
     /// Reads records from disk, and returns one result per location, in order. Records with at most `skipped_bytes_max`
-    /// between them share an access. Blocks.
+    /// between them share an access, which bypasses the page cache from `direct_bytes_min` on. Blocks.
     fn read_many(
         &self,
         locations: &[RecordLocation],
         headroom: usize,
         skipped_bytes_max: u32,
+        direct_bytes_min: u32,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let payload_lengths = locations.iter().map(|location| location.payload_bytes as usize);
         let mut buffer = PayloadBuffer::new(payload_lengths, headroom);
         let mut results = Vec::with_capacity(locations.len());
         for adjacent in accesses(locations, skipped_bytes_max) {
-            self.read_adjacent(adjacent, &mut buffer, &mut results);
+            let is_direct = access_bytes(adjacent) >= direct_bytes_min;
+            self.read_adjacent(adjacent, is_direct, &mut buffer, &mut results);
         }
         results
     }
@@ -283,6 +303,7 @@ impl OpenFiles {
     fn read_adjacent(
         &self,
         locations: &[RecordLocation],
+        is_direct: bool,
         buffer: &mut PayloadBuffer,
         results: &mut Vec<Result<BytesMut, ReadError>>,
     ) {
@@ -290,8 +311,11 @@ impl OpenFiles {
         let end = locations[locations.len() - 1].end();
         // We ignore errors here, because `read_again` reports those that persist for each record.
         let shared_read = self.get(first.file).ok().and_then(|file| {
-            let stored = self.read_range(&file, first.offset, end).ok()?;
-            Some((file, stored))
+            let stored = match is_direct {
+                true => self.read_direct(&file, first.offset, end),
+                false => read_buffered(&file, first.offset, end),
+            };
+            Some((file, stored.ok()?))
         });
 
         for location in locations {
@@ -365,16 +389,6 @@ impl OpenFiles {
         }
     }
 
-    /// Reads from `start` to `end`: a short range through the page cache, a long one past it.
-    fn read_range(&self, file: &JournalFile, start: u32, end: u32) -> io::Result<StoredBytes> {
-        if end - start >= DIRECT_BYTES_MIN {
-            return self.read_direct(file, start, end);
-        }
-        let mut buffer = ReadBuffer::Own(AlignedBuffer::zeros((end - start) as usize));
-        file.handle.read_at(start.into(), buffer.bytes_mut())?;
-        Ok(StoredBytes { start, buffer })
-    }
-
     /// Reads whole blocks past the page cache, which contain the range from `start` to `end`. The
     /// buffer may have other bytes after them.
     fn read_direct(&self, file: &JournalFile, start: u32, end: u32) -> io::Result<StoredBytes> {
@@ -415,15 +429,31 @@ impl OpenFiles {
 }
 
 impl StoredBytes {
-    /// Returns the payload of a record; none if the bytes are not that record.
     fn payload(&self, file: &JournalFile, location: RecordLocation) -> Option<&[u8]> {
-        let stored = &self.buffer.bytes()[(location.offset - self.start) as usize..];
-        let stored = stored.get(..location.stored_bytes() as usize)?;
-        let header = RecordHeader::parse(stored, location.offset)?;
-        let is_sound = header.payload_bytes == location.payload_bytes
-            && record::is_valid(file.seed, location.offset, stored);
-        is_sound.then(|| &stored[HEADER_BYTES..HEADER_BYTES + location.payload_bytes as usize])
+        payload_of(file, self.buffer.bytes(), self.start, location)
     }
+}
+
+/// Reads from `start` to `end` through the page cache.
+fn read_buffered(file: &JournalFile, start: u32, end: u32) -> io::Result<StoredBytes> {
+    let mut buffer = ReadBuffer::Own(AlignedBuffer::zeros((end - start) as usize));
+    file.handle.read_at(start.into(), buffer.bytes_mut())?;
+    Ok(StoredBytes { start, buffer })
+}
+
+/// Returns the payload of a record among the bytes of a file from `start` on; none if the bytes are not that record.
+fn payload_of<'a>(
+    file: &JournalFile,
+    bytes: &'a [u8],
+    start: u32,
+    location: RecordLocation,
+) -> Option<&'a [u8]> {
+    let stored = &bytes[(location.offset - start) as usize..];
+    let stored = stored.get(..location.stored_bytes() as usize)?;
+    let header = RecordHeader::parse(stored, location.offset)?;
+    let is_sound = header.payload_bytes == location.payload_bytes
+        && record::is_valid(file.seed, location.offset, stored);
+    is_sound.then(|| &stored[HEADER_BYTES..HEADER_BYTES + location.payload_bytes as usize])
 }
 
 /// Divides locations into groups that can be read with one access each.
@@ -439,6 +469,15 @@ fn accesses(
         }
         locations.split_off(..count_adjacent(locations, skipped_bytes_max))
     })
+}
+
+/// Returns the bytes of those of a ledger's records that would need several times fewer accesses if they were adjacent.
+pub(crate) fn scattered_bytes(locations: &[RecordLocation]) -> u32 {
+    let sizes = accesses(locations, SKIPPED_BYTES_MAX)
+        .map(|access| access.iter().map(|location| location.stored_bytes()).sum::<u32>());
+    let wasteful = sizes.filter(|bytes| *bytes < EFFICIENT_BYTES_MIN);
+    let (count, bytes) = wasteful.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+    if count >= SCATTERED_ACCESSES_MIN { bytes } else { 0 }
 }
 
 fn is_long(access: &[RecordLocation]) -> bool {

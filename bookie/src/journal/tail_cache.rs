@@ -52,6 +52,8 @@ impl TailCache {
         let RecordLocation { file, offset, payload_bytes } = location;
         // Only the last batch that begins at or before the record can contain it.
         let begins_before = |batch: &CachedBatch| (batch.file, batch.offset) <= (file, offset);
+        // Most records are older than all batches, and need no search.
+        self.batches.front().filter(|oldest| begins_before(oldest))?;
         let index = self.batches.partition_point(begins_before).checked_sub(1)?;
         let batch = &self.batches[index];
         if batch.file != file {

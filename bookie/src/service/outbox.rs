@@ -1,4 +1,4 @@
-//! The responses of a read stream or a push stream: reads the next entries while earlier ones are sent.
+//! The responses of a stream that reads entries: reads the next entries while earlier ones are sent.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -85,6 +85,16 @@ impl Outbox<'_> {
         let _ = self.queue.send(frames.take()).await;
     }
 
+    /// Sends frames that hold a reservation.
+    pub(super) async fn send_reserved(
+        &self,
+        mut frames: FrameBatch,
+        reservation: &Arc<Reservation>,
+    ) {
+        // The queue is closed only if the stream has failed.
+        let _ = self.queue.send(take_reserved(&mut frames, reservation)).await;
+    }
+
     /// Takes as many runs from the front of `runs` as one read covers, and sends their entries after `frames`. `encode`
     /// adds the frames of each part.
     pub(super) async fn read(
@@ -125,8 +135,7 @@ impl Outbox<'_> {
             }
         }
 
-        // The queue is closed only if the stream has failed.
-        let _ = self.queue.send(take_reserved(&mut frames, &reservation)).await;
+        self.send_reserved(frames, &reservation).await;
     }
 
     /// Tells the client after each interval that the disk is busy, or that other clients hold the memory. Otherwise

@@ -285,7 +285,7 @@ async fn stream_ends_if_its_client_does_not_read() {
         if first.kind == kind::OPEN_SESSION {
             let body = encode_session(0).to_vec().into();
             client.sender.send(&Frame { kind: kind::SESSION, body }).await.unwrap();
-            let body = largest_entry(1).encoded().clone();
+            let body = largest_entry(1).encoded();
             client.sender.send(&Frame { kind: kind::ENTRY, body }).await.unwrap();
         }
         tokio::time::pause();

@@ -71,14 +71,19 @@ impl Store {
             // A deleted ledger has no entries, so we skip the index and mark all as missing.
             search.after_index();
         }
+        if !search.has_found() {
+            let mut cached = index.cached_locations(ledger);
+            search.take_while(|entry| cached.find(entry));
+        }
         // Any first entries suffice, so we query the index only if the search has no result yet.
         if search.has_found() {
             return Ok(search.finish(&refusal_if_missing));
         }
 
         let find = move |index: &Index| {
-            index
-                .scan(ledger, search.next(), |entry, location| search.in_index(entry, location))?;
+            index.scan_for_read(ledger, search.next(), |entry, location| {
+                search.in_index(entry, location)
+            })?;
             search.after_index();
             // We read the ledger's state last, so that a deletion in between cannot make entries look absent.
             let stored = if search.has_missing() { index.ledger(ledger)? } else { None };

@@ -15,6 +15,16 @@ const MISSING_BYTES: u64 = 16 << 10;
 /// An entry with its location, or with the reason why it has none.
 pub(crate) type LocatedEntry = (EntryId, Result<EntryLocation, Refusal>);
 
+/// Where the entries of a short read are.
+#[derive(Clone)]
+pub(crate) enum ShortLookup {
+    Found(Vec<LocatedRun>),
+    /// The index may have them, in rows that are not in memory.
+    NotCached,
+    /// The ledger is deleted or is another one, or the entries are too large or not all here.
+    Declined,
+}
+
 /// Evenly spaced entries that one read of a record returns, or one entry that has no location.
 #[derive(Clone, Debug)]
 pub(crate) struct LocatedRun {
@@ -98,15 +108,15 @@ impl RangeSearch {
         EntryId::new(self.next)
     }
 
+    /// Takes the next entries for as long as `find` knows their locations.
+    pub(super) fn take_while(&mut self, mut find: impl FnMut(EntryId) -> Option<EntryLocation>) {
+        while find(self.next()).is_some_and(|location| self.push(Some(location))) {}
+    }
+
     /// Takes the first entries if they are in memory. Otherwise the search ends before any entry in memory, because
     /// the index may have no location for that one, or an older one.
     pub(super) fn in_memory(&mut self, ledger: &Ledger) {
-        while let Some(location) = ledger.find(self.next()) {
-            let may_continue = self.push(Some(location));
-            if !may_continue {
-                break;
-            }
-        }
+        self.take_while(|entry| ledger.find(entry));
         if self.runs.is_empty()
             && let Some(in_memory) = ledger.first_from(self.next())
         {
@@ -137,6 +147,17 @@ impl RangeSearch {
 
     pub(super) const fn has_found(&self) -> bool {
         !self.runs.is_empty()
+    }
+
+    /// Returns whether the search has reached its last entry, or its limit of bytes.
+    pub(super) const fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Returns whether the search has reached its last entry.
+    pub(super) fn has_found_all(&self) -> bool {
+        let last_found = self.runs.last().and_then(|run| run.ids().last());
+        last_found.is_some_and(|entry| self.stripes.first_from(entry.next().get()) > self.last)
     }
 
     pub(super) fn has_missing(&self) -> bool {

@@ -76,8 +76,7 @@ impl Store {
         mut runs: &'a [LocatedRun],
         options: ReadOptions,
     ) -> impl Stream<Item = Vec<ReadPart>> + Send + 'a {
-        let locations = runs.iter().filter_map(|run| run.location.as_ref().ok());
-        let records: Vec<_> = locations.map(|location| location.record).collect();
+        let records = records_of(runs);
         if !options.is_urgent {
             self.reader.note_dense_blocks(ledger, &records);
         }
@@ -131,7 +130,18 @@ impl Store {
             self.reader.load_shared_blocks(ledger, &records).await;
             self.reader.read_many(records, headroom).await
         };
+        self.to_parts(ledger, runs, reads, options).await
+    }
 
+    /// Turns the records of some runs into the entries that are wanted of them.
+    pub(super) async fn to_parts(
+        &self,
+        ledger: LedgerId,
+        runs: &[LocatedRun],
+        reads: Vec<Result<BytesMut, ReadError>>,
+        options: ReadOptions,
+    ) -> Vec<ReadPart> {
+        let headroom = options.headroom();
         let mut reads = reads.into_iter();
         let mut parts = Vec::with_capacity(runs.len());
         for run in runs {
@@ -264,6 +274,11 @@ pub(crate) fn next_read(runs: &[LocatedRun], bytes_max: usize) -> (usize, usize)
     (count, bytes)
 }
 
+/// Returns the record of each run that has a location.
+pub(super) fn records_of(runs: &[LocatedRun]) -> Vec<RecordLocation> {
+    runs.iter().filter_map(|run| Some(run.location.as_ref().ok()?.record)).collect()
+}
+
 fn records(stored: &[StoredEntry]) -> Vec<RecordLocation> {
     stored.chunk_by(shares_record).map(|wanted| wanted[0].1.record).collect()
 }
@@ -288,7 +303,7 @@ pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, EntryLocation)])
         let emit = |bytes| {
             // Entries are emitted in order, so this is the first one without a result.
             let (entry, _) = record_copies[results.len()];
-            let is_same = bytes == *entry.encoded();
+            let is_same = bytes == entry.encoded();
             results.push(if is_same { Stored::Same } else { Stored::Other });
         };
         match record.and_then(|record| unpack(record, wanted, 0, emit)) {

@@ -30,6 +30,7 @@ use super::progress::{Followers, Progress};
 use super::reopening::{NotReopened, Reopener};
 use super::replay::OpenedStore;
 use super::share_size::{NextBatch, ShareSize};
+use super::short_reads;
 use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{Append, Appender, Completions, DurableAppend, DurableBatch, Reader};
 
@@ -260,6 +261,12 @@ impl StoreTask {
             Command::LocateRange { ledger, search, reply } => {
                 self.note_read();
                 respond(reply, self.locate_range(ledger, search));
+            }
+            Command::LocateShort { requests, reply } => {
+                self.note_read();
+                let index = self.index.handle();
+                let look_up = |request| short_reads::look_up(&self.ledgers, &index, request);
+                respond(reply, requests.iter().map(look_up).collect());
             }
             Command::Follow { ledger, reply } => respond(reply, self.follow(ledger).await),
             Command::Fail { reason } => self.fail_until_restart(&reason),

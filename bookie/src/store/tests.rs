@@ -25,7 +25,9 @@ mod reopening;
 mod runs;
 mod scrub;
 mod shares;
+mod short_reads;
 mod simulation;
+mod sorting;
 
 const JOURNAL: Uuid = Uuid::from_u128(9);
 /// The first ledger id that the store gets. Most tests use lower ids.

@@ -69,6 +69,7 @@ pub struct EntryHeader {
 #[derive(Clone)]
 pub struct Entry {
     header: EntryHeader,
+    /// This is 0 for an entry of a longer run, which borrows only its payload from that.
     header_bytes: usize,
     bytes: Bytes,
 }
@@ -173,19 +174,14 @@ impl Entry {
     /// the entry's id.
     #[doc(hidden)]
     pub fn encode(header: EntryHeader, payload: &[u8]) -> Self {
-        let mut bytes = BytesMut::with_capacity(ENTRY_HEADER_BYTES + payload.len());
-        Self::encode_in(&mut bytes, header, payload)
-    }
-
-    /// Encodes an entry into an empty buffer. The buffer keeps its spare capacity for the next one.
-    fn encode_in(bytes: &mut BytesMut, header: EntryHeader, payload: &[u8]) -> Self {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "the payload is longer than PAYLOAD_BYTES_MAX");
         assert!(
             header.last_add_confirmed < Some(header.entry),
             "the last add confirmed is not below the entry"
         );
-        header.write_entry(payload, bytes);
-        Self { header, header_bytes: ENTRY_HEADER_BYTES, bytes: bytes.split().freeze() }
+        let mut bytes = BytesMut::with_capacity(ENTRY_HEADER_BYTES + payload.len());
+        header.write_entry(payload, &mut bytes);
+        Self { header, header_bytes: ENTRY_HEADER_BYTES, bytes: bytes.freeze() }
     }
 
     /// Decodes an entry and verifies its checksum and its fields.
@@ -222,14 +218,27 @@ impl Entry {
 
     /// Returns the header and the payload in their stored format, which is the same on every bookie.
     #[doc(hidden)]
-    pub const fn encoded(&self) -> &Bytes {
-        &self.bytes
+    pub fn encoded(&self) -> Bytes {
+        match self.header_bytes {
+            0 => Self::encode(self.header, &self.bytes).bytes,
+            _ => self.bytes.clone(),
+        }
+    }
+
+    /// Returns the size of the [encoded](Self::encoded) entry.
+    #[doc(hidden)]
+    pub const fn encoded_bytes(&self) -> usize {
+        self.bytes.len() + if self.header_bytes == 0 { ENTRY_HEADER_BYTES } else { 0 }
+    }
+
+    fn payload_bytes(&self) -> &[u8] {
+        &self.bytes[self.header_bytes..]
     }
 }
 
 impl PartialEq for Entry {
     fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
+        self.header == other.header && self.payload_bytes() == other.payload_bytes()
     }
 }
 
@@ -237,7 +246,7 @@ impl Eq for Entry {}
 
 impl std::hash::Hash for Entry {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.bytes.hash(state);
+        (self.header, self.payload_bytes()).hash(state);
     }
 }
 
@@ -303,7 +312,7 @@ mod tests {
 
     #[test]
     fn decode_as_rejects_other_ledger_and_entry_ids() {
-        let bytes = entry().encoded().clone();
+        let bytes = entry().encoded();
         let ledger = LedgerId::new(7).unwrap();
         assert!(Entry::decode_as(ledger, EntryId::new(3), bytes.clone()).is_ok());
         assert!(Entry::decode_as(ledger, EntryId::new(4), bytes.clone()).is_err());
@@ -324,7 +333,7 @@ mod tests {
                 written_at_ms,
             };
             let made = Entry::encode(header, &payload);
-            let read = Entry::decode(made.encoded().clone()).unwrap();
+            let read = Entry::decode(made.encoded()).unwrap();
             prop_assert_eq!(&read, &made);
             prop_assert_eq!(read.header(), &header);
             prop_assert_eq!(read.payload(), payload);

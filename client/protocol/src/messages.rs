@@ -42,6 +42,8 @@
 //! | 34 | large entry | client | fixed: the length u64 of an entry of the current session, which follows in parts |
 //! | 35 | entry part | client | the next bytes of that entry |
 //! | 36 | filtered | bookie | empty: the push stream has only the entries of the request's filter |
+//! | 37 | short read | client | fixed, [`ShortRead`]: tag u32; ledger, first entry, last entry, period and mask of the stripes, each u64; the writer's id in 16 bytes |
+//! | 38 | short response | bookie | fixed, [`ShortResponse`]: tag u32, and the number u32 of frames 31 that follow |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -71,6 +73,11 @@
 //! # Read streams and fences
 //! On a read stream, the client may send any number of reads (6). A fence (7) is a single request with a
 //! single response.
+//!
+//! # Short read streams
+//! The client sends any number of short reads (37), for any ledgers, and the bookie responds in any order. It returns all
+//! entries of a request after frame 38, or declines with the number 0. That says nothing about the entries. A bookie of
+//! 0.1.8 refuses the stream (5). The client ends its direction only when it expects no response.
 //!
 //! # Push streams
 //! The client opens a push stream with frame 10, and may grant credit (11) at any time. The bookie pushes
@@ -110,6 +117,7 @@ pub use crate::proto::{
 };
 pub use append::{Added, LOOKUP_NOTICE, Receipt, SESSIONS_MAX, decode_session, encode_session};
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
+pub use short_read::{ShortRead, ShortResponse};
 pub use tail::Subscription;
 
 /// How many buckets of a [`DirectoryLoad`]'s histograms span a doubling of the latency.
@@ -119,6 +127,7 @@ mod append;
 mod label;
 mod read;
 mod replicas;
+mod short_read;
 mod tail;
 
 /// The maximum number of entry ids in [`Holding::sample`].
@@ -200,6 +209,10 @@ pub mod kind {
     pub const ENTRY_PART: u8 = 35;
     /// Reports that a push stream applies the filter of its request.
     pub const FILTERED: u8 = 36;
+    /// Requests a few confirmed entries.
+    pub const SHORT_READ: u8 = 37;
+    /// Precedes the entries of a short read, or declines it.
+    pub const SHORT_RESPONSE: u8 = 38;
 }
 
 /// The size of the count at the start of a [`kind::RUN`] frame.

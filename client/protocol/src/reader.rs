@@ -17,11 +17,15 @@ use smallvec::SmallVec;
 use crate::{BookieId, EntryId, LedgerMetadata, Refusal, RunSlice, Stripes};
 
 pub use actions::{ReaderAction, Request, RequestId, UnreadableEntry};
+pub use latencies::Latencies;
+pub use short::plan_short_read;
 use sources::Sources;
 use span::{Span, Stripe};
 use window::Window;
 
 mod actions;
+mod latencies;
+mod short;
 mod sources;
 mod span;
 #[cfg(test)]

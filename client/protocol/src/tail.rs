@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::ops::RangeInclusive;
 
-use crate::reader::UnreadableEntry;
+use crate::reader::{Preferences, UnreadableEntry};
 use crate::{BookieId, EntryId, LedgerMetadata, LedgerState, Refusal, RunSlice};
 
 pub use actions::{TailAction, TailError};
@@ -85,7 +85,7 @@ enum StripeSource {
 
 impl Tail {
     /// Starts following a ledger at entry `from`, which need not exist yet. If the ledger is closed and ends
-    /// before that entry, the tail finishes immediately. Bookies in `near` are preferred.
+    /// before that entry, the tail finishes immediately. It prefers and avoids the same bookies as a range read.
     ///
     /// # Panics
     /// Unless `stripes` is the ensemble size (E), or is 1 while the ensemble size equals the write quorum (Qw).
@@ -93,9 +93,9 @@ impl Tail {
         metadata: LedgerMetadata,
         from: EntryId,
         stripes: usize,
-        near: Vec<BookieId>,
+        Preferences { unresponsive, near, .. }: Preferences,
     ) -> Self {
-        Self::start(metadata, from, stripes, near, BTreeSet::new())
+        Self::start(metadata, from, stripes, near, unresponsive.into_iter().collect())
     }
 
     /// Starts again at entry `from`, after the caller has ended all streams and requests, and has read the earlier

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_protocol::messages::{Ends, Fence, FenceStatus, GetEnds, Refused, kind};
+use inkfast_protocol::reader::{Latencies, Preferences};
 use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
@@ -17,6 +18,7 @@ use tokio::time::{Duration, sleep, sleep_until};
 use super::read_budget::ReadBudget;
 use super::read_load::ReadLoad;
 use super::registry::{Registry, dropped};
+use super::short_queues::ShortQueues;
 use crate::clock::Clock;
 use crate::metastore_outage::MetastoreOutage;
 use crate::metrics::{ReadMetrics, WriterMetrics};
@@ -42,6 +44,9 @@ const IDLE_CHECKS_MAX: u32 = 10;
 #[derive(Clone)]
 pub struct Connections(Arc<Shared>);
 
+/// Connections that close when the client is dropped.
+pub(super) struct WeakConnections(Weak<Shared>);
+
 struct Shared {
     endpoint: Endpoint,
     catalog: Catalog,
@@ -51,6 +56,7 @@ struct Shared {
     writer_metrics: WriterMetrics,
     read_metrics: ReadMetrics,
     read_load: ReadLoad,
+    short_queues: ShortQueues<(BookieId, Lane)>,
     read_budget: ReadBudget,
     warnings: Warnings,
     metastore_outage: MetastoreOutage,
@@ -122,6 +128,7 @@ impl Connections {
             writer_metrics: WriterMetrics::new(),
             read_metrics: ReadMetrics::new(),
             read_load: ReadLoad::new(),
+            short_queues: ShortQueues::new(),
             read_budget: ReadBudget::new(budgets.read_bytes),
             warnings: Warnings::default(),
             metastore_outage: MetastoreOutage::default(),
@@ -166,6 +173,31 @@ impl Connections {
 
     pub(super) fn read_load(&self) -> &ReadLoad {
         &self.0.read_load
+    }
+
+    pub(super) fn short_queues(&self) -> &ShortQueues<(BookieId, Lane)> {
+        &self.0.short_queues
+    }
+
+    pub(super) fn downgrade(&self) -> WeakConnections {
+        WeakConnections(Arc::downgrade(&self.0))
+    }
+
+    /// Returns which of some bookies every kind of read prefers and avoids.
+    pub(crate) fn preferences(&self, bookies: &[BookieId]) -> Preferences {
+        let down = self.registry().down(bookies);
+        let mut unresponsive = self.read_load().slow(bookies);
+        unresponsive.retain(|bookie| !down.contains(bookie));
+        unresponsive.extend(down);
+        Preferences { unresponsive, near: self.registry().near(bookies), ..Preferences::default() }
+    }
+
+    /// Notes how long a short request has waited for a bookie.
+    pub(super) fn note_read_latency(&self, bookie: BookieId, waited: Duration) {
+        if waited >= Latencies::NOTABLE {
+            let latency = waited.saturating_sub(self.read_transit_time(bookie));
+            self.read_load().note_latency(bookie, latency);
+        }
     }
 
     pub(crate) fn read_budget(&self) -> &ReadBudget {
@@ -548,6 +580,12 @@ impl Connections {
         for (_, known) in remotes.extract_if(.., |_, known| known.idle_checks >= IDLE_CHECKS_MAX) {
             known.remote.close("the connection is idle");
         }
+    }
+}
+
+impl WeakConnections {
+    pub(super) fn upgrade(&self) -> Option<Connections> {
+        self.0.upgrade().map(Connections)
     }
 }
 

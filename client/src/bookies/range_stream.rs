@@ -145,6 +145,7 @@ impl RangeStream {
         mut receiver: FrameReceiver,
         mut decoder: StripeDecoder,
     ) -> Result<RangeEvent, Refusal> {
+        let sent_at = Instant::now();
         let mut has_returned_entries = false;
         let mut congestion = CongestionDetector::new(&self.connections, self.request.bookie);
         // `receive` buffers more bytes, and returns false at the end of the stream.
@@ -178,6 +179,7 @@ impl RangeStream {
                 if !has_returned_entries {
                     has_returned_entries = true;
                     self.connections.read_load().on_answered();
+                    self.note_latency(sent_at.elapsed());
                 }
                 let sizes = entries.iter().map(RunSlice::encoded_bytes);
                 self.connections.on_read(self.request.bookie, sizes);
@@ -217,6 +219,9 @@ impl RangeStream {
 
             progress.mark_unchanged();
             self.connections.on_late_read(self.request.bookie, &no_response(lateness.timeout));
+            if is_sent {
+                self.note_latency(lateness.timeout);
+            }
             self.report(RangeEvent::Late).await;
 
             // The request is not reported again before it has made progress.
@@ -226,6 +231,13 @@ impl RangeStream {
             if let Some(permit) = permit {
                 permit.forget();
             }
+        }
+    }
+
+    /// Lets later reads know how long the bookie has taken. The time of a long request says little about that.
+    fn note_latency(&self, waited: Duration) {
+        if self.request.is_short {
+            self.connections.note_read_latency(self.request.bookie, waited);
         }
     }
 

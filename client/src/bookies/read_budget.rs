@@ -1,7 +1,8 @@
 //! The memory for entries that a client's reads have requested, and that the application has not taken yet.
 //!
 //! No read waits for this budget. It only reads less far ahead, so paused readers cannot stop another one. Of 128 MiB,
-//! the first nine reads get 8 MiB each, the twentieth gets 1.8 MiB, and from the 35th on each gets the minimum.
+//! the first nine reads get 8 MiB each, the twentieth gets 1.8 MiB, and from the 35th on each gets the minimum. A read
+//! whose entries are too large for its share does not read ahead at all.
 
 use std::sync::Arc;
 
@@ -52,6 +53,12 @@ impl ReadBudget {
 impl ReadAllowance {
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns whether a read that hands over batches of this size may fetch the next one only on demand. It would
+    /// otherwise hold two of them.
+    pub(crate) fn is_too_small_for(&self, batch_bytes: u64, wanted_bytes: u64) -> bool {
+        self.bytes < wanted_bytes && batch_bytes > (self.bytes / 2).max(2 * GUARANTEED_BYTES)
     }
 
     /// Moves towards what a new read would get, so that active reads converge on equal shares. The allowance shrinks

@@ -1,4 +1,5 @@
-//! The load that a client's range reads put on the bookies: a window for each bookie, and a budget of hedges.
+//! The load that a client's range reads put on the bookies: a window for each bookie, and a budget of hedges. What
+//! any read learns about a bookie's latency is kept here too.
 //!
 //! Requests wait in the client, where that costs the bookies nothing. So any number of logs can be replayed at once.
 
@@ -6,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use inkfast_protocol::BookieId;
+use inkfast_protocol::reader::Latencies;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant};
@@ -26,6 +28,8 @@ pub(super) struct ReadLoad {
     windows: Mutex<BTreeMap<BookieId, Arc<ReadWindow>>>,
     /// Has a permit for each answered request that has not paid for a hedge yet.
     savings: Semaphore,
+    latencies: Mutex<Latencies>,
+    created_at: Instant,
 }
 
 /// The range reads of one client from one bookie.
@@ -40,7 +44,21 @@ pub(super) struct ReadWindow {
 
 impl ReadLoad {
     pub(super) fn new() -> Self {
-        Self { windows: Mutex::default(), savings: Semaphore::new(SAVINGS_MAX) }
+        Self {
+            windows: Mutex::default(),
+            savings: Semaphore::new(SAVINGS_MAX),
+            latencies: Mutex::default(),
+            created_at: Instant::now(),
+        }
+    }
+
+    pub(super) fn note_latency(&self, bookie: BookieId, latency: Duration) {
+        self.latencies.lock().note(bookie, latency, self.created_at.elapsed());
+    }
+
+    /// Returns those of some bookies that have been much slower than the others. The slowest comes last.
+    pub(super) fn slow(&self, bookies: &[BookieId]) -> Vec<BookieId> {
+        self.latencies.lock().slow(bookies, self.created_at.elapsed())
     }
 
     pub(super) fn window(&self, bookie: BookieId) -> Arc<ReadWindow> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use inkfast_catalog::subscription::Update;
 use inkfast_catalog::{Catalog, Registration};
-use inkfast_protocol::{BookieId, LedgerMetadata, Places};
+use inkfast_protocol::{BookieId, Places};
 use inkfast_wire::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -96,7 +96,7 @@ impl Registry {
     }
 
     /// Returns those of some bookies that are known to be down or unresponsive.
-    pub(crate) fn down(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
+    pub(crate) fn down(&self, bookies: &[BookieId]) -> Vec<BookieId> {
         let state = self.0.state.lock();
         // Nothing is known until the registrations have been read.
         let is_known = !state.running.is_empty();
@@ -183,13 +183,12 @@ impl Registry {
         Some(state.sites.get(&bookie).is_some_and(|site| site.rack.as_deref() == Some(rack)))
     }
 
-    /// Returns the bookies of a ledger that are in this client's rack, and are not known to be down.
-    pub(crate) fn near(&self, metadata: &LedgerMetadata) -> Vec<BookieId> {
+    /// Returns those of some bookies that are in this client's rack, and are not known to be down.
+    pub(crate) fn near(&self, bookies: &[BookieId]) -> Vec<BookieId> {
         if self.rack().is_none() {
             return Vec::new();
         }
-        let bookies = metadata.bookies().into_iter();
-        let near = bookies.filter(|bookie| self.is_near(*bookie) == Some(true));
+        let near = bookies.iter().copied().filter(|bookie| self.is_near(*bookie) == Some(true));
         near.filter(|bookie| self.0.state.lock().is_responsive(*bookie)).collect()
     }
 
@@ -477,7 +476,7 @@ mod tests {
     async fn no_bookie_is_away_until_the_registrations_are_read() {
         let registry = Registry::start(Catalog::new(Arc::new(MemoryMetastore::new())));
         let other = BookieId(Uuid::from_u128(2));
-        let bookies = BTreeSet::from([BOOKIE, other]);
+        let bookies = [BOOKIE, other];
         assert_eq!(registry.down(&bookies), []);
         registry.0.update(|state| {
             state.running.insert(other, Registration::default());

@@ -110,10 +110,25 @@ pub struct Space {
     pub free_bytes: u64,
 }
 
-/// One open file. All calls block.
+/// The outcome of [`DiskFile::try_read_at`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Residency {
+    /// The page cache had all bytes.
+    Read,
+    /// It lacked some, and the system has begun to fetch them.
+    Fetching,
+    /// Nothing has happened. An ordinary read returns the bytes, or the error.
+    Unknown,
+}
+
+/// One open file. All calls block, except for [`try_read_at`](Self::try_read_at).
 pub trait DiskFile: Send + Sync {
     /// Fills the buffer, starting at `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+    /// Fills the buffer if that needs no wait for the disk.
+    fn try_read_at(&self, _offset: u64, _buffer: &mut [u8]) -> Residency {
+        Residency::Unknown
+    }
     /// Reads at `offset`, and returns the number of bytes read. The read is short only at the end of
     /// the file, and the rest of the buffer is then unspecified.
     ///

@@ -6,12 +6,12 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
+use std::{io, mem};
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
@@ -22,6 +22,19 @@ thread_local! {
 /// Tells the connection that this task writes to before it yields that other tasks are probably about to write too.
 pub fn expect_burst() {
     IS_BURST_EXPECTED.set(true);
+}
+
+/// Moves this task to the end of the queue. Unlike tokio's `yield_now`, this needs no system call.
+pub async fn let_others_run() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Runs quinn's tasks on tokio, and has them yield once if a burst is expected.

@@ -192,7 +192,7 @@ mod window;
 pub use admission::{ClientLimits, DEFAULT_MAX_CLIENTS};
 pub use authority::CertificateAuthority;
 pub use backoff::Backoff;
-pub use bursts::expect_burst;
+pub use bursts::{expect_burst, let_others_run};
 pub use certificate_state::{CertificateState, certificate_warning};
 pub use congestion::LossLimit;
 pub use connection::{Connection, OnTransfer, Peer};

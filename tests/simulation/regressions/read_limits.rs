@@ -17,6 +17,7 @@ const BOOKIE: usize = 1;
 /// the bookie sends.
 fn fetched_by_paused_reads(
     reads: usize,
+    entry_bytes: usize,
     read_bytes: usize,
     begin: fn(&LedgerReader) -> Items<Entry>,
 ) -> u64 {
@@ -30,8 +31,8 @@ fn fetched_by_paused_reads(
         let client = Client::connect(config).await.unwrap();
         let options = CreateOptions::default().with_replication(Replication::new(1, 1, 1).unwrap());
         let writer = client.create_ledger(options).await.unwrap();
-        for _ in 0..512 {
-            drop(writer.append(vec![7; 64 << 10]).await.unwrap());
+        for _ in 0..32 * MIB / entry_bytes {
+            drop(writer.append(vec![7; entry_bytes]).await.unwrap());
         }
         writer.flush_and_close().await.unwrap();
 
@@ -51,7 +52,7 @@ fn fetched_by_paused_reads(
 #[test]
 fn a_paused_read_fetches_only_its_window() {
     simulate("regressions::read_limits::a_paused_read_fetches_only_its_window", || {
-        let fetched = fetched_by_paused_reads(1, 1024 * MIB, |reader| reader.read(..));
+        let fetched = fetched_by_paused_reads(1, 64 << 10, 1024 * MIB, |reader| reader.read(..));
         assert!((4..12).contains(&fetched), "{fetched} MiB");
     });
 }
@@ -59,7 +60,8 @@ fn a_paused_read_fetches_only_its_window() {
 #[test]
 fn a_paused_tail_fetches_only_its_credit() {
     simulate("regressions::read_limits::a_paused_tail_fetches_only_its_credit", || {
-        let fetched = fetched_by_paused_reads(1, 1024 * MIB, |reader| reader.tail(EntryId::FIRST));
+        let fetched =
+            fetched_by_paused_reads(1, 64 << 10, 1024 * MIB, |reader| reader.tail(EntryId::FIRST));
         assert!((2..6).contains(&fetched), "{fetched} MiB");
     });
 }
@@ -68,9 +70,31 @@ fn a_paused_tail_fetches_only_its_credit() {
 #[test]
 fn paused_reads_share_one_budget() {
     simulate("regressions::read_limits::paused_reads_share_one_budget", || {
-        let fetched = fetched_by_paused_reads(10, 16 * MIB, |reader| reader.read(..));
+        let fetched = fetched_by_paused_reads(10, 64 << 10, 16 * MIB, |reader| reader.read(..));
         assert!((8..16 + 10).contains(&fetched), "{fetched} MiB");
     });
+}
+
+#[test]
+fn paused_reads_fetch_no_large_entry_beyond_the_budget() {
+    simulate(
+        "regressions::read_limits::paused_reads_fetch_no_large_entry_beyond_the_budget",
+        || {
+            let fetched = fetched_by_paused_reads(5, 2 * MIB, 16 * MIB, |reader| reader.read(..));
+            assert_eq!(fetched, 5 * 2);
+        },
+    );
+}
+
+#[test]
+fn paused_tails_fetch_no_large_entry_beyond_the_budget() {
+    simulate(
+        "regressions::read_limits::paused_tails_fetch_no_large_entry_beyond_the_budget",
+        || {
+            let tail = |reader: &LedgerReader| reader.tail(EntryId::FIRST);
+            assert_eq!(fetched_by_paused_reads(5, 2 * MIB, 16 * MIB, tail), 5 * 2);
+        },
+    );
 }
 
 #[test]

@@ -56,7 +56,7 @@ async fn add(
     for frame in [
         Frame::message(kind::OPEN_SESSION, &open),
         Frame { kind: kind::SESSION, body: encode_session(0).to_vec().into() },
-        Frame { kind: kind::ENTRY, body: Entry::encode(header, b"").encoded().clone() },
+        Frame { kind: kind::ENTRY, body: Entry::encode(header, b"").encoded() },
     ] {
         stream.sender.send(&frame).await.ok()?;
     }

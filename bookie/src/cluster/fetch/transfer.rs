@@ -31,7 +31,7 @@ impl Transfer {
 
     /// Sends an entry, and returns its size.
     pub(super) fn send(&mut self, entry: Entry) -> usize {
-        let bytes = entry.encoded().len();
+        let bytes = entry.encoded_bytes();
         self.unwritten.insert(entry.id(), bytes);
         self.unwritten_bytes += bytes;
         self.queue.push_copy(entry);

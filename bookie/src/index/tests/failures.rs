@@ -203,7 +203,7 @@ fn a_truncated_or_foreign_file_is_damaged() {
 fn the_mark_of_the_first_release_for_a_damaged_journal_is_an_omission() {
     let disk = MemoryDisk::new();
     let index = open(&disk).unwrap();
-    let mark = index.0.write(false, |tables| {
+    let mark = index.database.write(false, |tables| {
         tables.open_table(META)?.insert("damaged", [].as_slice())?;
         Ok(())
     });

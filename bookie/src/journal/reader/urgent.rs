@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use futures::stream::{self, StreamExt};
 
-use super::{LONG_READS_MAX, ReadError, Reader, count_adjacent, is_long};
+use super::{DIRECT_BYTES_MIN, LONG_READS_MAX, ReadError, Reader, count_adjacent, is_long};
 use crate::journal::RecordLocation;
 
 /// The most short accesses at once.
@@ -63,7 +63,9 @@ impl Reader {
 
         let files = Arc::clone(&self.files);
         let read_from_disk = move |on_disk: Vec<_>| {
-            self.executor.run(move || files.read_many(&on_disk, headroom, URGENT_SKIPPED_BYTES_MAX))
+            self.executor.run(move || {
+                files.read_many(&on_disk, headroom, URGENT_SKIPPED_BYTES_MAX, DIRECT_BYTES_MIN)
+            })
         };
         self.read_cached_or(adjacent, headroom, read_from_disk).await
     }

@@ -53,7 +53,7 @@ impl Client {
     ) {
         self.send(session_frame(kind::SESSION, session)).await;
         for id in ids {
-            let body = entry(ledger, id, 1000).encoded().clone();
+            let body = entry(ledger, id, 1000).encoded();
             self.send(Frame { kind: kind::ENTRY, body }).await;
         }
     }
@@ -155,7 +155,7 @@ async fn nearly_full_disk_refuses_a_writer_and_takes_a_recovery_that_arrive_toge
     client.send(open_as_writer()).await;
     client.open(1, 8).await;
     let frames = [(1, 8, 0), (0, LEDGER, 0), (1, 8, 1)].map(|(session, ledger, id)| {
-        let entry = Frame { kind: kind::ENTRY, body: entry(ledger, id, 10).encoded().clone() };
+        let entry = Frame { kind: kind::ENTRY, body: entry(ledger, id, 10).encoded() };
         [session_frame(kind::SESSION, session).encode(), entry.encode()].concat()
     });
     client.stream.sender.send_encoded(&mut [frames.concat().into()]).await.unwrap();
@@ -280,7 +280,7 @@ async fn entries_that_arrive_together_belong_to_their_sessions() {
     }
     for (session, ledger) in [(0, 7), (1, 8), (0, 7)] {
         adds.on_frame(session_frame(kind::SESSION, session)).await.unwrap();
-        let body = entry(ledger, 0, 10).encoded().clone();
+        let body = entry(ledger, 0, 10).encoded();
         adds.on_frame(Frame { kind: kind::ENTRY, body }).await.unwrap();
     }
     assert!(adds.requests().map(|request| request.session).eq([0, 1]));
@@ -347,7 +347,7 @@ async fn other_sessions_continue_between_the_parts_of_an_entry() {
     let mut client = Client::new(directories(0).await).await;
     client.open(0, LEDGER).await;
     client.open(1, LEDGER + 1).await;
-    let large = entry(LEDGER, 0, 1000).encoded().clone();
+    let large = entry(LEDGER, 0, 1000).encoded();
     client.send(large_entry_frame(large.len())).await;
     client.send(part_frame(&large[..500])).await;
     client.add(1, LEDGER + 1, [0]).await;

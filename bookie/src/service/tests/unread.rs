@@ -30,7 +30,7 @@ async fn writer_continues_while_another_client_reads_no_acknowledgement() {
     let store = directories.assign_by_id(ledger).await.unwrap();
     let mut progress = store.follow(ledger).await.unwrap();
     for id in 0..20 {
-        let body = entry(LEDGER, id, 1000).encoded().clone();
+        let body = entry(LEDGER, id, 1000).encoded();
         client.sender.send(&Frame { kind: kind::ENTRY, body }).await.unwrap();
         let is_durable = progress.wait_for(|progress| progress.durable == Some(EntryId::new(id)));
         timeout(SEND_TIMEOUT, is_durable).await.expect("there is memory for it").unwrap();

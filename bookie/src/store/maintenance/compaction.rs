@@ -9,6 +9,8 @@
 //!
 //! Once moved replicas are 2 % of the journal, and none has moved for a minute, every journal file that is less than 95
 //! % live is compacted. A restart cancels that.
+//!
+//! With the time that remains, it [sorts](sorting) journal files that stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -22,10 +24,13 @@ use crate::index::JournalFileInfo;
 use crate::journal::JournalFileNumber;
 use crate::store::Store;
 
+use copy::Pace;
 use gain::{Gains, live_bytes};
+use sorting::Sorting;
 
 mod copy;
 mod gain;
+mod sorting;
 
 /// How often compaction looks for journal files to free.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -62,17 +67,27 @@ struct Reclaim {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FreeSpace {
     pub(crate) bytes: u64,
+    /// How many of these can be used before free space is low.
+    pub(crate) room_bytes: u64,
     /// Whether so little is free that writers are refused, or would not be admitted again.
     pub(crate) is_low: bool,
     /// Whether writers are refused now.
     pub(crate) refuses_writers: bool,
 }
 
+impl FreeSpace {
+    /// Returns how fast space must be freed.
+    const fn pace(self) -> Pace {
+        if self.is_low { Pace::Urgent } else { Pace::Steady }
+    }
+}
+
 #[cfg(test)]
 impl FreeSpace {
-    pub(crate) const PLENTY: Self = Self { bytes: u64::MAX, is_low: false, refuses_writers: false };
+    pub(crate) const PLENTY: Self =
+        Self { bytes: u64::MAX, room_bytes: u64::MAX, is_low: false, refuses_writers: false };
     /// Low, with enough for all copies.
-    pub(crate) const LOW: Self = Self { is_low: true, ..Self::PLENTY };
+    pub(crate) const LOW: Self = Self { room_bytes: 0, is_low: true, ..Self::PLENTY };
     /// Too low for writers, with enough for all copies.
     pub(crate) const REFUSING: Self = Self { refuses_writers: true, ..Self::LOW };
 }
@@ -81,12 +96,14 @@ impl FreeSpace {
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
     let mut history = History::default();
     let mut reclaim = Reclaim::default();
+    let mut sorting = Sorting::new();
     for round in (1..=RETRY_INTERVALS).cycle() {
         sleep(INTERVAL).await;
         if round == RETRY_INTERVALS {
             history.stuck.clear();
         }
-        if let Err(refusal) = compact(&store, &free_space, &mut history, &mut reclaim).await {
+        let compacted = compact(&store, &free_space, &mut history, &mut reclaim, &mut sorting);
+        if let Err(refusal) = compacted.await {
             tracing::warn!(%refusal, "journal compaction failed, retrying");
         }
     }
@@ -99,20 +116,20 @@ async fn compact(
     free_space: &watch::Receiver<FreeSpace>,
     history: &mut History,
     reclaim: &mut Reclaim,
+    sorting: &mut Sorting,
 ) -> Result<(), Refusal> {
     reclaim.plan(store).await?;
     let free = *free_space.borrow();
     end_growing_file(store, free, history).await?;
+    sorting.plan(store, free, history).await?;
 
-    // Sparse journal files come first. Then follow those that `reclaim` has listed because replicas have moved away.
+    // Sparse journal files come first, then those from which replicas have moved away, and last the scattered ones.
     loop {
         let free = *free_space.borrow();
-        let had_sparse_file = free_file(store, free, history).await?;
-        if had_sparse_file {
-            continue;
-        }
-        let had_listed_file = reclaim.next(store, free, history).await?;
-        if !had_listed_file {
+        let had_file = free_file(store, free, history).await?
+            || reclaim.next(store, free, history).await?
+            || sorting.next(store, free_space, history).await?;
+        if !had_file {
             return Ok(());
         }
     }
@@ -153,7 +170,7 @@ pub(crate) async fn free_file(
     let least_live = candidates.min_by_key(|(_, info)| info.live_bytes);
     let Some((file, info)) = least_live else { return Ok(false) };
 
-    copy_live_records(store, file, info, free, history).await?;
+    copy_live_records(store, file, info, free, free.pace(), history).await?;
     Ok(true)
 }
 
@@ -164,6 +181,7 @@ async fn copy_live_records(
     file: JournalFileNumber,
     info: JournalFileInfo,
     free: FreeSpace,
+    pace: Pace,
     history: &mut History,
 ) -> Result<(), Refusal> {
     tracing::debug!(%file, ?info, "compacting a journal file");
@@ -171,8 +189,7 @@ async fn copy_live_records(
     let before = if free.refuses_writers { store.journal_files().await? } else { None };
 
     store.reader.throttle().on_compaction();
-    let is_urgent = free.is_low;
-    let copied = copy::run(store, file, info, is_urgent).await;
+    let copied = copy::run(store, file, info, pace).await;
     // The copy has read entries through the page cache. We evict them, because readers will use the new locations.
     let reader = store.reader.clone();
     store.executor.run(move || reader.drop_from_page_cache(file, info.bytes)).await;
@@ -240,7 +257,7 @@ impl Reclaim {
             && can_copy(&info, free)
             && !history.stuck.contains(&file)
         {
-            copy_live_records(store, file, info, free, history).await?;
+            copy_live_records(store, file, info, free, free.pace(), history).await?;
         }
         Ok(true)
     }

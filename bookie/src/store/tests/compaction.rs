@@ -6,7 +6,13 @@ use super::*;
 use crate::store::maintenance::compaction::{self, FreeSpace, History};
 
 impl World {
-    async fn add_many(&self, source: &Arc<AddSource>, ledger: u64, ids: Range<u64>, payload: &str) {
+    pub(super) async fn add_many(
+        &self,
+        source: &Arc<AddSource>,
+        ledger: u64,
+        ids: Range<u64>,
+        payload: &str,
+    ) {
         let entries = ids.map(|id| entry(ledger, id, payload)).collect();
         all(self.start_adds(source, entries).await).await;
     }

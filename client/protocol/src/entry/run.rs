@@ -110,11 +110,9 @@ impl Run {
         }
     }
 
-    /// Unpacks the entries, in ascending order.
+    /// Returns the entries in ascending order. They share the memory of the run.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        let is_packed = self.count > 1;
-        let mut buffer = BytesMut::with_capacity(if is_packed { self.unpacked_bytes() } else { 0 });
-        self.parts().map(move |part| part.to_entry(&mut buffer))
+        self.parts().map(|part| part.to_entry())
     }
 
     /// Passes the entries of some stripes, from the entry `from` on, to a callback. Consecutive ones stay in one run.
@@ -147,7 +145,7 @@ impl Run {
     pub fn get(&self, id: EntryId) -> Option<Entry> {
         let index = id.get().checked_sub(self.first.get()).filter(|it| *it < self.count.into())?;
         let part = self.parts().nth(usize::try_from(index).ok()?)?;
-        Some(part.to_entry(&mut BytesMut::new()))
+        Some(part.to_entry())
     }
 
     /// Returns the entries in ascending order, without unpacking them.
@@ -174,7 +172,7 @@ impl Run {
 
 impl From<Entry> for Run {
     fn from(entry: Entry) -> Self {
-        Self::new(&entry.header, 1, entry.bytes)
+        Self::new(&entry.header, 1, entry.encoded())
     }
 }
 
@@ -212,9 +210,9 @@ impl RunPart<'_> {
         self.run.bytes.slice_ref(self.payload)
     }
 
-    fn to_entry(&self, buffer: &mut BytesMut) -> Entry {
+    fn to_entry(&self) -> Entry {
         if self.run.count > 1 {
-            return Entry::encode_in(buffer, self.header, self.payload);
+            return Entry { header: self.header, header_bytes: 0, bytes: self.payload() };
         }
         let bytes = self.run.bytes.clone();
         Entry { header: self.header, header_bytes: bytes.len() - self.payload.len(), bytes }

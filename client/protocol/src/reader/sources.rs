@@ -86,12 +86,7 @@ impl Sources {
         let write_set = replication.write_set(rotation).map(|place| ensemble[place]);
         let mut untried: Vec<_> = write_set.filter(|bookie| !stripe.has_tried(*bookie)).collect();
 
-        // Prefer a responsive bookie, and among those a near one.
-        let rank = |bookie: &BookieId| {
-            // A responsive bookie has the rank `None`, which sorts first.
-            let unresponsive_rank = self.unresponsive.iter().position(|other| other == bookie);
-            (unresponsive_rank, !self.near.contains(bookie))
-        };
+        let rank = |bookie: &BookieId| rank(&self.unresponsive, &self.near, *bookie);
         let best_rank = untried.iter().map(rank).min();
         untried.retain(|bookie| Some(rank(bookie)) == best_rank);
         untried
@@ -103,6 +98,16 @@ impl UnassignedStripe {
     fn can_join(&self, bookie: BookieId, next_limit: u64) -> bool {
         self.next < next_limit && self.candidates.contains(&bookie)
     }
+}
+
+/// Orders the bookies of a read: a responsive one comes first, and among those a near one.
+pub(super) fn rank(
+    unresponsive: &[BookieId],
+    near: &[BookieId],
+    bookie: BookieId,
+) -> impl Ord + Copy + use<> {
+    // A responsive bookie has no position, and `None` sorts first.
+    (unresponsive.iter().position(|other| *other == bookie), !near.contains(&bookie))
 }
 
 /// Chooses a bookie for the first stripe that starts below `next_limit`: the candidate that can serve the most stripes

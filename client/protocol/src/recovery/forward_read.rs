@@ -112,7 +112,7 @@ impl ForwardRead {
 
     pub(super) fn on_copy(&mut self, entry: Entry) {
         self.note_confirmed(entry.header().last_add_confirmed);
-        self.largest_bytes = self.largest_bytes.max(entry.encoded().len());
+        self.largest_bytes = self.largest_bytes.max(entry.encoded_bytes());
         if let Some(responses) = self.pending.get_mut(&entry.id()) {
             responses.copy = Some(entry);
         }

@@ -73,7 +73,8 @@ impl goldenscript::Runner for Runner {
             Input::Tail { from, stripes } => {
                 let metadata = self.metastore.metadata.clone();
                 let stripes = stripes.unwrap_or_else(|| metadata.replication.ensemble());
-                self.tail = Some(Tail::new(metadata, EntryId::new(*from), stripes, Vec::new()));
+                self.tail =
+                    Some(Tail::new(metadata, EntryId::new(*from), stripes, Default::default()));
             }
             Input::Push { entry: id, to, lac, on } => {
                 let mut out = String::new();

@@ -448,7 +448,7 @@ mod tests {
     fn entry_frames(session: u32) -> Bytes {
         let body = Bytes::copy_from_slice(&encode_session(session));
         let session = Frame { kind: kind::SESSION, body };
-        let entry = Frame { kind: kind::ENTRY, body: entry().encoded().clone() };
+        let entry = Frame { kind: kind::ENTRY, body: entry().encoded() };
         [session.encode(), entry.encode()].concat().into()
     }
 

@@ -80,7 +80,7 @@ fn each_replica_gets_the_frames_of_its_entries_in_order() {
             let entry = entry(id as u64, payload_bytes);
             let write_set: Vec<_> = (id..id + write_quorum).map(|i| i % ensemble).collect();
             queue.push(&entry.clone().into(), write_set.iter().copied().collect());
-            let frame = Frame { kind: kind::ENTRY, body: entry.encoded().clone() };
+            let frame = Frame { kind: kind::ENTRY, body: entry.encoded() };
             for place in write_set {
                 expected[place].extend_from_slice(&frame.encode());
             }

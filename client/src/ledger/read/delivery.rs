@@ -6,7 +6,7 @@ use std::iter;
 
 use futures::stream;
 use inkfast_protocol::{Entry, EntryId, RunSlice};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -25,6 +25,8 @@ type Batch = Result<Vec<RunSlice>, Error>;
 /// concern a later entry.
 pub(super) struct Delivery {
     batches: mpsc::Sender<Batch>,
+    /// The first entry that the user has not got, as of its last request.
+    wanted: watch::Receiver<Option<EntryId>>,
     next: EntryId,
 }
 
@@ -38,6 +40,13 @@ impl Delivery {
     pub(super) async fn room(&self) {
         if self.batches.reserve().await.is_err() {
             // The user has dropped the stream, which ends the task.
+            pending().await
+        }
+    }
+
+    /// Waits until the user has taken all entries, and asks for more.
+    pub(super) async fn demand(&self) {
+        if self.wanted.clone().wait_for(|wanted| *wanted == Some(self.next)).await.is_err() {
             pending().await
         }
     }
@@ -88,7 +97,7 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     // Each step returns an item, and the state for the next step. Without a state, the stream ends after that item.
     let batches = stream::unfold(Some(state), async |state| {
         let mut state = state?;
-        let (mut receiver, task) = match state.running.take() {
+        let mut running = match state.running.take() {
             Some(running) => running,
             None => {
                 let is_retry = true;
@@ -96,19 +105,20 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
             }
         };
 
-        match receiver.recv().await {
+        running.wanted.send_replace(Some(state.next));
+        match running.batches.recv().await {
             Some(Ok(entries)) => {
                 if let Some(last) = entries.last() {
                     state.next = last.ids().end;
                 }
-                state.running = Some((receiver, task));
+                state.running = Some(running);
                 Some((Ok(entries), Some(state)))
             }
             // `state.running` stays empty, so the next step starts the read again.
             Some(Err(error)) if error.is_retryable() => Some((Err(error), Some(state))),
             Some(Err(error)) => Some((Err(error), None)),
             // The channel has closed without an error, so the task has ended.
-            None => match task.await {
+            None => match running.task.await {
                 Ok(()) => None,
                 // A task that ended with its runtime has not read everything.
                 Err(_) => Some((Err(Error::RuntimeEnded { begun: false }), None)),
@@ -124,8 +134,15 @@ struct ResumableRead<R> {
     read: R,
     /// The first entry that the stream has not returned.
     next: EntryId,
-    /// The task that runs `read`, and its batches; none after a retryable error.
-    running: Option<(mpsc::Receiver<Batch>, JoinHandle<()>)>,
+    /// This is `None` after a retryable error.
+    running: Option<Running>,
+}
+
+/// A task that reads, and the other ends of its [`Delivery`].
+struct Running {
+    task: JoinHandle<()>,
+    batches: mpsc::Receiver<Batch>,
+    wanted: watch::Sender<Option<EntryId>>,
 }
 
 /// Divides a batch into groups of about [`GROUP_ENTRIES`].
@@ -144,26 +161,26 @@ fn groups(batch: Vec<RunSlice>) -> impl Iterator<Item = Vec<RunSlice>> {
     })
 }
 
-/// Encodes each entry separately.
+/// Returns each entry separately.
 pub(super) fn unpack(groups: Items<Vec<RunSlice>>) -> Items<Entry> {
     groups.split(|runs| Vec::from_iter(runs.iter().flat_map(RunSlice::entries)))
 }
 
-/// Spawns one run of `read`, after a delay if it is a retry. Returns the receiver of its batches and of its error, and
-/// its task.
+/// Spawns one run of `read`, after a delay if it is a retry.
 fn start<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
     first: EntryId,
     is_retry: bool,
     read: impl FnOnce(Delivery) -> F + Send + 'static,
-) -> (mpsc::Receiver<Batch>, JoinHandle<()>) {
-    let (delivery, receiver) = mpsc::channel(1);
+) -> Running {
+    let (delivery, batches) = mpsc::channel(1);
+    let (want, wanted) = watch::channel(None);
     let task = runtime.spawn(async move {
         if is_retry {
             sleep(RESUME_DELAY).await;
         }
         let outcome = tokio::select! {
-            outcome = read(Delivery { batches: delivery.clone(), next: first }) => outcome,
+            outcome = read(Delivery { batches: delivery.clone(), wanted, next: first }) => outcome,
             // The user has dropped the stream.
             () = delivery.closed() => return,
         };
@@ -172,7 +189,7 @@ fn start<F: Future<Output = Result<(), Error>> + Send>(
             let _ = delivery.send(Err(error)).await;
         }
     });
-    (receiver, task)
+    Running { task, batches, wanted: want }
 }
 
 #[cfg(test)]

@@ -57,8 +57,14 @@ impl LedgerReader {
         delivery::unpack(self.read_runs(entries))
     }
 
-    /// Like [`read`](Self::read), without a copy of each entry.
+    /// Like [`read`](Self::read), but returns the entries of a run together.
     pub(crate) fn read_runs(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
+        let short = entry_range(&entries).ok().and_then(|entries| self.read_short(entries));
+        short.unwrap_or_else(|| self.read_range(entries))
+    }
+
+    /// Reads any range, in a task of its own.
+    pub(super) fn read_range(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
         // A reversed range is rejected here. The end is resolved in the task, because that may need requests.
         let first = match entry_range(&entries) {
             Ok(range) => range.start,
@@ -168,19 +174,16 @@ async fn try_read(
 
 /// Returns which bookies a read prefers and avoids, and how far it reads ahead.
 fn preferences(reader: &LedgerReader, metadata: &LedgerMetadata) -> Preferences {
-    let mut avoided = Vec::new();
-    let mut window_bytes = reader.window_bytes;
-    let mut place = None;
+    let mut preferences = reader.connections.preferences(&Vec::from_iter(metadata.bookies()));
+    preferences.window_bytes = reader.window_bytes;
     // A bookie that fetches its missing replica needs only the entries of its place, and avoids asking itself.
-    if let Some((replica_place, fetching_bookie)) = reader.replica {
-        avoided.push(fetching_bookie);
-        window_bytes = Some(REPLICA_WINDOW_BYTES);
-        place = Some(replica_place);
+    if let Some((place, fetching_bookie)) = reader.replica {
+        preferences.unresponsive.retain(|bookie| *bookie != fetching_bookie);
+        preferences.unresponsive.push(fetching_bookie);
+        preferences.window_bytes = Some(REPLICA_WINDOW_BYTES);
+        preferences.place = Some(place);
     }
-
-    let registry = reader.connections.registry();
-    avoided.extend(registry.down(&metadata.bookies()));
-    Preferences { unresponsive: avoided, near: registry.near(metadata), window_bytes, place }
+    preferences
 }
 
 /// Makes sure that an entry is confirmed. Asks the bookies only if that is not known.
@@ -215,6 +218,8 @@ struct RangeDriver<'a> {
     /// The window of the read if the client's budget has room.
     wanted_bytes: u64,
     allowance: ReadAllowance,
+    /// Whether nothing is requested until the user asks for more.
+    awaits_demand: bool,
 }
 
 struct OutstandingRequest {
@@ -264,6 +269,7 @@ impl<'a> RangeDriver<'a> {
             ready: VecDeque::new(),
             wanted_bytes,
             allowance,
+            awaits_demand: false,
         }
     }
 
@@ -286,6 +292,7 @@ impl<'a> RangeDriver<'a> {
             tokio::select! {
                 biased;
                 () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery),
+                () = delivery.demand(), if self.awaits_demand => self.set_awaits_demand(false),
                 // No timeout is needed here, because each request has its own deadline.
                 Some((request, event)) = self.events.recv() => self.on_event(request, event),
                 _ = comparisons.tick(), if self.requests.len() > 1 => self.cancel_losers(),
@@ -307,7 +314,12 @@ impl<'a> RangeDriver<'a> {
             self.state.on_taken(entries);
         });
         self.allowance.adapt(self.wanted_bytes, taken_bytes);
-        self.state.set_window_bytes(self.allowance.bytes());
+        self.set_awaits_demand(self.allowance.is_too_small_for(taken_bytes, self.wanted_bytes));
+    }
+
+    const fn set_awaits_demand(&mut self, awaits_demand: bool) {
+        self.awaits_demand = awaits_demand;
+        self.state.set_window_bytes(if awaits_demand { 0 } else { self.allowance.bytes() });
     }
 
     /// Carries out the actions of the protocol's reader. Returns the outcome if it has ended.
@@ -381,6 +393,7 @@ impl<'a> RangeDriver<'a> {
                 {
                     outstanding.next =
                         EntryId::new(outstanding.stripes.first_from(last.ids().end.get()));
+                    self.reader.note_entry_bytes(&entries);
                 }
                 self.state.on_entries(request, entries);
             }
@@ -470,7 +483,7 @@ mod tests {
                 length: 0,
                 written_at_ms: 0,
             };
-            Frame { kind: kind::ENTRY, body: Entry::encode(header, b"").encoded().clone() }
+            Frame { kind: kind::ENTRY, body: Entry::encode(header, b"").encoded() }
         }
     }
 

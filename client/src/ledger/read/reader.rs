@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::{
-    BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
-    VersionedLedger,
+    BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, MetadataVersion,
+    Places, Refusal, RunSlice, VersionedLedger,
 };
 use inkfast_wire::sync::Mutex;
 use tokio::time::Duration;
@@ -16,6 +16,9 @@ use crate::Error;
 use crate::bookies::{Connections, HEDGING_DELAY, ReplicaEnd, denial};
 use crate::error::UNKNOWN_END;
 use crate::warnings::{Cause, warn_once};
+
+/// The assumed size of an open ledger's entries, until a range read has returned some.
+const ENTRY_BYTES_GUESS: u64 = 1 << 10;
 
 /// Reads a ledger: a range of entries with [`read`](Self::read), or entries as they are written with
 /// [`tail`](Self::tail).
@@ -36,9 +39,14 @@ pub struct LedgerReader {
     known: Arc<Mutex<Known>>,
 }
 
-struct Known {
+/// What all clones of a reader know.
+pub(super) struct Known {
     /// The newest metadata that was read.
-    metadata: VersionedLedger,
+    pub(super) metadata: VersionedLedger,
+    /// The expected size of an entry.
+    pub(super) entry_bytes: u64,
+    /// Selects the replica for short reads.
+    pub(super) turn: u64,
     /// The highest entry that is known to be confirmed while the ledger is not closed.
     confirmed: Option<EntryId>,
     /// The highest entry that a bookie is known to have.
@@ -54,9 +62,26 @@ pub(super) struct End {
     pub(super) is_closed: bool,
 }
 
+impl Known {
+    /// Returns how far the ledger can be read.
+    pub(super) const fn end(&self) -> End {
+        match self.metadata.value.state {
+            LedgerState::Closed { last, .. } => End { last, is_closed: true },
+            LedgerState::Open | LedgerState::InRecovery => {
+                End { last: self.confirmed, is_closed: false }
+            }
+        }
+    }
+}
+
 impl LedgerReader {
     pub(crate) fn new(connections: Connections, metadata: VersionedLedger) -> Self {
-        let known = Known { metadata, confirmed: None, written: None };
+        let entry_bytes = match metadata.value.state {
+            LedgerState::Closed { last: Some(last), length } => length / last.next().get(),
+            _ => ENTRY_BYTES_GUESS,
+        };
+        let turn = metadata.value.ledger.get();
+        let known = Known { metadata, entry_bytes, turn, confirmed: None, written: None };
         let known = Arc::new(Mutex::new(known));
         let patience = connections.deadlines().quorum;
         Self {
@@ -105,7 +130,7 @@ impl LedgerReader {
         // entries in a row, so it may end 2 entries early without lagging.
         let skipped_max =
             (metadata.replication.ensemble() - metadata.replication.write_quorum()) as u64;
-        for bookie in self.connections.registry().near(&metadata) {
+        for bookie in self.connections.registry().near(&Vec::from_iter(metadata.bookies())) {
             // A bookie that gets no new entries cannot fall behind the writer.
             let gets_new_entries =
                 !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
@@ -168,12 +193,19 @@ impl LedgerReader {
 
     /// Returns how far the ledger can be read, without a request to any server.
     pub(super) fn known_end(&self) -> End {
-        self.known(|known| match known.metadata.value.state {
-            LedgerState::Closed { last, .. } => End { last, is_closed: true },
-            LedgerState::Open | LedgerState::InRecovery => {
-                End { last: known.confirmed, is_closed: false }
-            }
-        })
+        self.known(|known| known.end())
+    }
+
+    /// Notes the size of entries that have arrived. There is at least one.
+    pub(super) fn note_entry_bytes(&self, entries: &[RunSlice]) {
+        let bytes: usize = entries.iter().map(RunSlice::encoded_bytes).sum();
+        let count: usize = entries.iter().map(RunSlice::count).sum();
+        self.known(|known| known.entry_bytes = (bytes / count) as u64);
+    }
+
+    /// Returns the version of the known metadata.
+    pub(crate) fn version(&self) -> MetadataVersion {
+        self.known(|known| known.metadata.version)
     }
 
     /// Fails if a read that has begun at `first`, and has reached the end of the ledger, may have missed entries that were
@@ -306,7 +338,7 @@ impl LedgerReader {
         self.connections.confirm_denial(&[Right::Read], &subject).await
     }
 
-    fn known<T>(&self, work: impl FnOnce(&mut Known) -> T) -> T {
+    pub(super) fn known<T>(&self, work: impl FnOnce(&mut Known) -> T) -> T {
         work(&mut self.known.lock())
     }
 }

@@ -194,6 +194,8 @@ struct TailDriver {
     is_confirming_denial: bool,
     /// Entries that the user has not taken yet.
     ready: VecDeque<RunSlice>,
+    /// Whether no credit is granted until the user asks for more.
+    awaits_demand: bool,
     retry_at: Option<Instant>,
     backoff: Backoff,
     awaited: Option<Awaited>,
@@ -217,7 +219,7 @@ impl TailDriver {
         // The cached metadata may be stale. That is fine, because the watch reports any newer version.
         let VersionedLedger { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
-        let near = reader.connections.registry().near(&metadata);
+        let preferences = reader.connections.preferences(&Vec::from_iter(metadata.bookies()));
         let (event, events) = mpsc::channel(EVENTS_MAX);
         let late_after = reader.connections.deadlines().read;
         let replication = metadata.replication;
@@ -230,7 +232,7 @@ impl TailDriver {
         let tail = match earlier_tail {
             // A new tail would wait for an unresponsive bookie again, and fall behind again meanwhile.
             Some(tail) => tail.resume(metadata, first_entry),
-            None => Tail::new(metadata, first_entry, stripe_count, near),
+            None => Tail::new(metadata, first_entry, stripe_count, preferences),
         };
         let stripes = (0..stripe_count).map(|_| Stripe::new(late_after));
         Self {
@@ -249,6 +251,7 @@ impl TailDriver {
             is_reading_metadata: false,
             is_confirming_denial: false,
             ready: VecDeque::new(),
+            awaits_demand: false,
             retry_at: None,
             backoff: TAIL_BACKOFF,
             awaited: None,
@@ -273,8 +276,9 @@ impl TailDriver {
             }
 
             let lacks_credit = |entry| !self.stripes[self.tail.stripe_of(entry)].has_credit();
-            let is_drained =
-                self.ready.is_empty() && self.tail.awaited_entry().is_some_and(lacks_credit);
+            let is_drained = self.ready.is_empty()
+                && !self.awaits_demand
+                && self.tail.awaited_entry().is_some_and(lacks_credit);
             if is_drained && let Some(last_confirmed) = self.end_of_large_backlog() {
                 return Ok(Stopped::FarBehind { tail: Box::new(self.tail), last_confirmed });
             }
@@ -295,6 +299,10 @@ impl TailDriver {
                     self.prefer_near();
                 }
                 () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery, allowance),
+                () = delivery.demand(), if self.awaits_demand => {
+                    self.awaits_demand = false;
+                    self.grant_credit(allowance);
+                }
                 // Pause the watch while the tail waits for a metadata read, because the watch may return an older
                 // version than the tail has asked for.
                 changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
@@ -501,7 +509,7 @@ impl TailDriver {
         Ok(())
     }
 
-    /// Hands the next batch to the user, and lets the bookies push as much again, unless a range read is to follow.
+    /// Hands the next batch to the user, and lets the bookies push as much again.
     fn deliver(&mut self, delivery: &mut Delivery, allowance: &mut ReadAllowance) {
         let mut taken_bytes = 0;
         delivery.send(&mut self.ready, |entries| {
@@ -510,8 +518,13 @@ impl TailDriver {
             self.stripes[stripe].on_taken(credit_of(entries));
         });
         allowance.adapt(CREDIT_BYTES, taken_bytes);
+        self.awaits_demand = allowance.is_too_small_for(taken_bytes, CREDIT_BYTES);
+        self.grant_credit(allowance);
+    }
 
-        if self.end_of_large_backlog().is_some() {
+    /// Lets the bookies push what the allowance has room for, unless a range read is to follow.
+    fn grant_credit(&mut self, allowance: &ReadAllowance) {
+        if self.awaits_demand || self.end_of_large_backlog().is_some() {
             return;
         }
         let credit_max = self.stripe_credit(allowance);

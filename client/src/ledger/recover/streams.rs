@@ -1,6 +1,6 @@
 //! The streams of a recovery to the bookies, and their events.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -138,7 +138,7 @@ impl Streams {
             let _ = events.send(Event::LateConfirmed { round, place, confirmed }).await;
         };
         self.spawn(async move {
-            let is_down = !connections.registry().down(&BTreeSet::from([bookie])).is_empty();
+            let is_down = !connections.registry().down(&[bookie]).is_empty();
             let patience = if is_down { Duration::ZERO } else { HEDGING_DELAY };
             let mut request = pin!(connections.end_on(bookie, ledger));
             let response = match timeout(patience, &mut request).await {

@@ -130,13 +130,14 @@ impl WriterDriver {
         self.writer.last_add_confirmed()
     }
 
+    /// Returns the ledger's metadata as the writer knows it.
+    pub(crate) fn metadata(&self) -> VersionedLedger {
+        VersionedLedger { version: self.writer.version(), value: self.writer.metadata().clone() }
+    }
+
     /// Returns the ledger's metadata, and its last add confirmed.
     pub(crate) fn readable(&self) -> (VersionedLedger, Option<EntryId>) {
-        let ledger = VersionedLedger {
-            version: self.writer.version(),
-            value: self.writer.metadata().clone(),
-        };
-        (ledger, self.last_add_confirmed())
+        (self.metadata(), self.last_add_confirmed())
     }
 
     pub(crate) fn ledger(&self) -> LedgerId {

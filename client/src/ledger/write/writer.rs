@@ -57,6 +57,8 @@ pub struct LedgerWriter {
     spent: AtomicUsize,
     /// Watches the ledger's metadata, from the first call of [`closed`](Self::closed) on.
     fence_watch: OnceLock<AbortHandle>,
+    /// Serves [`read`](Self::read), and keeps what it learns, such as newer metadata.
+    reader: OnceLock<LedgerReader>,
 }
 
 /// Counts an append that waits for the budget, until it is dropped.
@@ -127,6 +129,7 @@ impl LedgerWriter {
         Self {
             driver,
             connections,
+            reader: OnceLock::new(),
             budget,
             changed,
             failed,
@@ -353,7 +356,7 @@ impl LedgerWriter {
 
     /// Returns the ledger's metadata, with this writer's ensemble changes and its close. Sends no request.
     pub fn metadata(&self) -> LedgerMetadata {
-        self.driver.lock().readable().0.value
+        self.driver.lock().metadata().value
     }
 
     /// Returns the writer's current status.
@@ -375,8 +378,17 @@ impl LedgerWriter {
             Err(error) => return Items::failed(error),
         };
 
-        let (metadata, last_confirmed) = self.driver.lock().readable();
-        let reader = LedgerReader::new(self.connections.clone(), metadata);
+        let driver = self.driver.lock();
+        let new_reader = || LedgerReader::new(self.connections.clone(), driver.metadata());
+        let reader = self.reader.get_or_init(new_reader);
+        if reader.version() < driver.writer().version()
+            && let Err(error) = reader.note_metadata(driver.metadata())
+        {
+            return Items::failed(error);
+        }
+        let last_confirmed = driver.last_add_confirmed();
+        drop(driver);
+
         reader.note_confirmed(last_confirmed);
         let end = end.min(EntryId::after(last_confirmed));
         reader.read(first.min(end)..end)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::system;
-use crate::{BLOCK_BYTES, DiskFile, read_uncached};
+use crate::{BLOCK_BYTES, DiskFile, Residency, read_uncached};
 
 /// Whether the files of a directory use direct I/O. Once disabled, it stays disabled.
 #[derive(Debug)]
@@ -74,6 +74,10 @@ impl OsFile {
 impl DiskFile for OsFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.file.read_exact_at(buffer, offset)
+    }
+
+    fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> Residency {
+        system::try_read_at(&self.file, offset, buffer)
     }
 
     /// Reads with direct I/O if possible, and otherwise with buffered I/O. Returns the number of bytes read.

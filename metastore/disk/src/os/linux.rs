@@ -8,7 +8,9 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use memmap2::MmapMut;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+use crate::Residency;
 
 pub(super) const HAS_DIRECT_IO: bool = true;
 
@@ -44,6 +46,15 @@ pub(super) fn evict(file: &File, offset: u64, bytes: Option<u64>) -> io::Result<
     let start = offset / page * page;
     let length = bytes.map(|bytes| (offset + bytes).next_multiple_of(page) - start);
     Ok(fadvise(file, start, length.and_then(NonZeroU64::new), Advice::DontNeed)?)
+}
+
+pub(super) fn try_read_at(file: &File, offset: u64, buffer: &mut [u8]) -> Residency {
+    let wanted_bytes = buffer.len();
+    match preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
+        Ok(bytes) if bytes == wanted_bytes => Residency::Read,
+        Ok(1..) | Err(Errno::AGAIN) => Residency::Fetching,
+        Ok(0) | Err(_) => Residency::Unknown,
+    }
 }
 
 pub(super) fn disable_read_ahead(file: &File) {

@@ -24,6 +24,14 @@ pub(super) fn evict(_file: &File, _offset: u64, _bytes: Option<u64>) -> io::Resu
     Err(io::Error::new(Unsupported, "eviction from the page cache requires Linux"))
 }
 
+pub(super) const fn try_read_at(
+    _file: &File,
+    _offset: u64,
+    _buffer: &mut [u8],
+) -> crate::Residency {
+    crate::Residency::Unknown
+}
+
 pub(super) fn disable_read_ahead(_file: &File) {}
 
 pub(super) fn request_huge_pages(_memory: &MmapMut) {}

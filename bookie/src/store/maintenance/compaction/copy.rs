@@ -8,9 +8,10 @@ use inkfast_protocol::gate::Record;
 use inkfast_protocol::{EntryId, LedgerId, Refusal, Run};
 use inkfast_wire::RateLimiter;
 use smallvec::SmallVec;
+use tokio::time::{Duration, Instant, sleep};
 
 use crate::index::{Index, IndexError, JournalFileInfo};
-use crate::journal::{self, JournalFileNumber, ReadError, RecordLocation, ScanItem};
+use crate::journal::{self, JournalFileNumber, ReadError, ReadKind, RecordLocation, ScanItem};
 use crate::record;
 use crate::store::Store;
 
@@ -25,13 +26,42 @@ const SORTED_MAX: usize = if cfg!(test) { 50 } else { 500_000 };
 const COPY_BYTES: u64 = 1 << 20;
 /// The most records, or ledgers, that are copied by one command.
 const COPIES_MAX: usize = 1024;
+/// The most bytes of one read or write in spare time. Cloud volumes count this much as one operation.
+const SPARE_STEP_BYTES: u32 = 256 << 10;
+/// In spare time, each step is followed by a pause that is this many times as long.
+const SPARE_PAUSE_FACTOR: u32 = 7;
 
-/// Copies the live records of a journal file. Unless it is urgent, the scan for them yields to writers.
+/// How much of the disk a copy may take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// The scan bypasses the throttle.
+    Urgent,
+    /// The scan keeps up with the writers.
+    Steady,
+    /// The copy pauses most of the time, and the longer the busier the disk is.
+    Spare,
+}
+
+impl Pace {
+    /// Runs one read or write, and the pause after it.
+    async fn step<T>(self, work: impl Future<Output = T>) -> T {
+        let began = Instant::now();
+        let output = work.await;
+        let pause = began.elapsed() * SPARE_PAUSE_FACTOR;
+        // Timers are no finer, and so short a step has not waited for the disk.
+        if self == Self::Spare && pause >= Duration::from_millis(1) {
+            sleep(pause).await;
+        }
+        output
+    }
+}
+
+/// Copies the live records of a journal file.
 pub(super) async fn run(
     store: &Store,
     file: JournalFileNumber,
     info: JournalFileInfo,
-    is_urgent: bool,
+    pace: Pace,
 ) -> Result<(), Refusal> {
     // The offset is `None` at the end of the journal file. We alternate between scanning and copying, to bound the
     // memory.
@@ -43,14 +73,14 @@ pub(super) async fn run(
             && live.count < SORTED_MAX
         {
             let offsets = offset..info.bytes;
-            (live, next_offset) = scan_part(store, file, offsets, live, is_urgent).await?;
+            (live, next_offset) = pace.step(scan_part(store, file, offsets, live, pace)).await?;
         }
 
         // We sort the records, so that the copies of a ledger's entries are adjacent in the journal.
         live.entries.sort_unstable();
         let mut rest = &live.entries[..];
         while !rest.is_empty() {
-            rest = copy_some(store, rest, &rate_limiter).await?;
+            rest = copy_some(store, rest, &rate_limiter, pace).await?;
         }
 
         // A ledger's state consists of its writer, its fence and its tombstone.
@@ -89,11 +119,15 @@ async fn scan_part(
     file: JournalFileNumber,
     offsets: Range<u32>,
     mut live: LiveRecords,
-    is_urgent: bool,
+    pace: Pace,
 ) -> Result<(LiveRecords, Option<u32>), Refusal> {
     let reader = store.reader.clone();
-    let admission =
-        if is_urgent { None } else { Some(reader.throttle().admit_compaction(SCAN_BYTES).await) };
+    let throttle = reader.throttle();
+    let admission = match pace {
+        Pace::Urgent => None,
+        Pace::Steady => Some(throttle.admit_compaction(SCAN_BYTES).await),
+        Pace::Spare => Some(throttle.admit(ReadKind::Scan, SCAN_BYTES.min(SPARE_STEP_BYTES)).await),
+    };
     let step_bytes = admission.as_ref().map_or(SCAN_BYTES, |admission| admission.bytes());
     let scan = move || {
         let mut candidates = Vec::new();
@@ -125,9 +159,11 @@ async fn copy_some<'a>(
     store: &Store,
     records: &'a [LiveEntries],
     rate_limiter: &RateLimiter,
+    pace: Pace,
 ) -> Result<&'a [LiveEntries], Refusal> {
     // Like any source of writes, compaction queues at most its share.
-    let bytes_max = COPY_BYTES.min(store.share_bytes() as u64);
+    let step_bytes = if pace == Pace::Spare { SPARE_STEP_BYTES.into() } else { COPY_BYTES };
+    let bytes_max = step_bytes.min(store.share_bytes() as u64);
     let mut count = 0;
     let mut bytes = 0;
     for live in records.iter().take(COPIES_MAX) {
@@ -140,7 +176,12 @@ async fn copy_some<'a>(
     }
     let (batch, rest) = records.split_at(count);
 
-    let reads = store.reader.read_many(batch.iter().map(|live| live.record).collect(), 0).await;
+    // Scattered records share their blocks with those of the next ledgers, and so need not be fetched one by one.
+    for live in batch {
+        pace.step(store.reader.load_shared_blocks(live.ledger, &[live.record])).await;
+    }
+    let records = batch.iter().map(|live| live.record).collect();
+    let reads = pace.step(store.reader.read_many(records, 0)).await;
     let mut copies = BTreeMap::<LedgerId, Vec<Run>>::new();
     for (live, read) in batch.iter().zip(reads) {
         // An unreadable record stays where it is, and keeps its journal file from being dropped.
@@ -154,7 +195,7 @@ async fn copy_some<'a>(
         }
     }
 
-    store.copy_entries(copies.into_iter().collect()).await?;
+    pace.step(store.copy_entries(copies.into_iter().collect())).await?;
     rate_limiter.acquire(bytes).await;
     Ok(rest)
 }

@@ -63,8 +63,8 @@ impl RunBuilder {
     /// Adds an entry that is encoded already. If it is large, or has header fields of a later version, it becomes a run
     /// of its own.
     pub fn push_entry(&mut self, entry: Entry, mut on_finished: impl FnMut(Run)) {
-        let payload = &entry.bytes[entry.header_bytes..];
-        if entry.header_bytes == ENTRY_HEADER_BYTES && payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
+        let payload = entry.payload_bytes();
+        if entry.header_bytes <= ENTRY_HEADER_BYTES && payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
             return self.push(entry.header, payload, on_finished);
         }
 

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{Payloads, Run, RunPart};
-use crate::{ENTRY_HEADER_BYTES, Entry, EntryId};
+use crate::{Entry, EntryId};
 
 /// One or more consecutive entries of a [`Run`]. It shares the memory of that run.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -75,11 +75,9 @@ impl RunSlice {
         (header.written_at_ms, slice_payloads.map(|payload| self.run.bytes.slice_ref(payload)))
     }
 
-    /// Unpacks the entries, in ascending order.
+    /// Returns the entries in ascending order. They share the memory of the run.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        let bytes = self.encoded_bytes() + self.count() * ENTRY_HEADER_BYTES;
-        let mut buffer = BytesMut::with_capacity(if self.run.count() > 1 { bytes } else { 0 });
-        self.parts().map(move |part| part.to_entry(&mut buffer))
+        self.parts().map(|part| part.to_entry())
     }
 }
 

@@ -1,0 +1,138 @@
+//! Short reads, in batches: one command locates all of them, and one thread waits for all that need the disk.
+//!
+//! A short read returns only entries that it has found, so nothing here says why an entry is missing.
+
+use inkfast_protocol::messages::ShortRead;
+use inkfast_protocol::{EntryId, LedgerId, Refusal, Stripes};
+use tokio::time::Instant;
+
+use super::Store;
+use super::commands::Command;
+use super::ledgers::Ledgers;
+use super::located::{LocatedRun, RangeSearch, ShortLookup};
+use super::read::{ReadOptions, ReadPart, records_of};
+use crate::index::{Index, StoredLedger};
+use crate::journal::{Attempt, RecordLocation};
+
+/// A short read whose records are being read.
+pub(crate) struct PendingRead {
+    ledger: LedgerId,
+    pub(crate) options: ReadOptions,
+    runs: Vec<LocatedRun>,
+    records: Vec<RecordLocation>,
+    attempt: Attempt,
+    began: Instant,
+}
+
+/// What a short read waits for.
+pub(crate) enum Awaited {
+    Nothing,
+    /// The system is fetching its last records. Pass it to [`Store::await_begun`] at once.
+    Fetch,
+    /// It needs further admissions to the disk.
+    Admission,
+}
+
+/// Checks the ledger as [`Store::verify`] does, and locates all entries, if memory suffices for both.
+pub(super) fn look_up(ledgers: &Ledgers, index: &Index, request: &ShortRead) -> ShortLookup {
+    let ShortRead { ledger, first, last, stripes } = *request;
+    let may_have_entries = |stored: &StoredLedger| {
+        let is_same = ledger.check(stored.writer.as_ref().map(|(writer, _)| *writer)).is_ok();
+        is_same && !stored.deleted && stored.last >= Some(first)
+    };
+    let in_memory = ledgers.get(ledger.id);
+    let may_have_entries = match in_memory {
+        Some(in_memory) => Some(may_have_entries(in_memory.stored())),
+        None => index.cached_ledger(ledger.id, may_have_entries),
+    };
+    match may_have_entries {
+        Some(true) => {}
+        Some(false) => return ShortLookup::Declined,
+        None => return ShortLookup::NotCached,
+    }
+
+    let mut search =
+        RangeSearch::new(first.get(), last.get(), stripes, ShortRead::BYTES_MAX as u64);
+    let mut cached = index.cached_locations(ledger.id);
+    search
+        .take_while(|entry| in_memory.and_then(|it| it.find(entry)).or_else(|| cached.find(entry)));
+    if !search.has_ended() {
+        return ShortLookup::NotCached;
+    }
+    let is_complete = search.has_found_all();
+    let runs = search.finish(&Refusal::Unknown(String::new()));
+    if is_complete && read_bytes(&runs) <= ShortRead::BYTES_MAX {
+        ShortLookup::Found(runs)
+    } else {
+        ShortLookup::Declined
+    }
+}
+
+/// Returns the most memory that reading some runs takes.
+pub(crate) fn read_bytes(runs: &[LocatedRun]) -> usize {
+    runs.iter().map(LocatedRun::read_bytes).sum()
+}
+
+impl Store {
+    /// Locates the entries of each request, without the disk.
+    pub(crate) async fn locate_short(&self, requests: Vec<ShortRead>) -> Vec<ShortLookup> {
+        let count = requests.len();
+        let located = self.ask(|reply| Command::LocateShort { requests, reply }).await;
+        located.unwrap_or_else(|_| vec![ShortLookup::Declined; count])
+    }
+
+    /// Gets the rows that some requests need into memory, with one job.
+    pub(crate) async fn cache_rows(&self, requests: Vec<ShortRead>) -> Result<(), Refusal> {
+        let load = move |index: &Index| {
+            for ShortRead { ledger, first, last, .. } in requests {
+                if index.cached_ledger(ledger.id, |_| ()).is_none() {
+                    index.ledger_for_read(ledger.id)?;
+                }
+                index.scan_for_read(ledger.id, first, |entry: EntryId, _| entry < last)?;
+            }
+            Ok(())
+        };
+        self.query(self.index()?, load).await
+    }
+
+    /// Reads the records of a request as far as they are in memory, and begins to fetch the others.
+    pub(crate) fn begin_short(&self, request: &ShortRead, runs: Vec<LocatedRun>) -> PendingRead {
+        let began = Instant::now();
+        let is_filtered = request.stripes != Stripes::ALL;
+        let options = ReadOptions { is_urgent: false, keeps_runs: true, is_filtered };
+        let records = records_of(&runs);
+        // Whoever reads few entries is likely to read them or their neighbours again, so no access bypasses the cache.
+        let attempt = self.reader.try_read(&records, options.headroom(), u32::MAX);
+        PendingRead { ledger: request.ledger.id, options, runs, records, attempt, began }
+    }
+
+    /// Waits with one thread for the records that the system is fetching for some reads.
+    pub(crate) async fn await_begun(&self, reads: impl Iterator<Item = &mut PendingRead>) {
+        let mut attempts: Vec<_> = reads.map(|read| &mut read.attempt).collect();
+        self.reader.await_begun(&mut attempts).await;
+    }
+
+    /// Reads the remaining records, and returns the entries. Like any read, it notes a corrupt record.
+    pub(crate) async fn finish_short(&self, mut read: PendingRead) -> Vec<ReadPart> {
+        if read.attempt.begun_count() > 0 {
+            Box::pin(self.reader.await_begun(&mut [&mut read.attempt])).await;
+        }
+        let mut payloads = read.attempt.payloads;
+        let unread = read.records.split_off(payloads.len());
+        if !unread.is_empty() {
+            payloads.extend(Box::pin(self.reader.read_many(unread, read.options.headroom())).await);
+        }
+        self.metrics.read_seconds.record(read.began.elapsed());
+        self.to_parts(read.ledger, &read.runs, payloads, read.options).await
+    }
+}
+
+impl PendingRead {
+    pub(crate) const fn awaited(&self) -> Awaited {
+        match (self.records.len() - self.attempt.payloads.len(), self.attempt.begun_count()) {
+            (0, _) => Awaited::Nothing,
+            (unread, begun) if unread == begun => Awaited::Fetch,
+            _ => Awaited::Admission,
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Short reads, from memory and from cached rows of the index.
+
+use inkfast_protocol::Stripes;
+use inkfast_protocol::messages::ShortRead;
+
+use super::*;
+use crate::store::maintenance::compaction::FreeSpace;
+
+fn request(ledger: u64, ids: Range<u64>) -> ShortRead {
+    let creation = WriterId(Uuid::from_u128(1));
+    let ledger = LedgerIdentity { id: self::ledger(ledger), creation };
+    let (first, last) = (EntryId::new(ids.start), EntryId::new(ids.end - 1));
+    ShortRead { ledger, first, last, stripes: Stripes::ALL }
+}
+
+impl World {
+    /// Returns the records of a short read, or `None` if the store declines.
+    async fn locate_short(&self, request: ShortRead) -> Option<Vec<RecordLocation>> {
+        let mut lookup = self.store.locate_short(vec![request]).await.remove(0);
+        if matches!(lookup, ShortLookup::NotCached) {
+            self.store.cache_rows(vec![request]).await.unwrap();
+            lookup = self.store.locate_short(vec![request]).await.remove(0);
+        }
+        let ShortLookup::Found(runs) = lookup else { return None };
+        Some(runs.into_iter().map(|run| run.location.unwrap().record).collect())
+    }
+
+    /// The second checkpoint removes the ledgers from the memory of the store's task.
+    async fn leave_only_the_index(&self) {
+        self.store.checkpoint().await.unwrap();
+        self.store.checkpoint().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_short_read_finds_all_entries_of_its_own_ledger_or_none() {
+    let world = World::new().await;
+    world.add_many(&writer(1), 7, 0..5, "a").await;
+    world.add_many(&writer(1), 7, 6..9, "a").await;
+    world.add_many(&writer(2), 8, 0..9, "a").await;
+    for _ in 0..2 {
+        let expected = vec![world.location(7, 3).await, world.location(7, 4).await];
+        assert_eq!(world.locate_short(request(7, 3..5)).await, Some(expected));
+        for (ledger, ids) in [(7, 3..7), (7, 5..6), (7, 8..10), (8, 0..1), (9, 0..1)] {
+            let found = world.locate_short(request(ledger, ids.clone())).await;
+            assert_eq!(found, None, "entries {ids:?} of ledger {ledger}");
+        }
+        world.leave_only_the_index().await;
+    }
+}
+
+#[tokio::test]
+async fn cached_rows_follow_compaction_removal_and_deletion() {
+    let world = World::new().await;
+    let payload = "x".repeat(1000);
+    for (ledger, ids) in [(7, 0..3), (8, 0..3), (9, 0..35), (9, 35..70), (9, 70..105)] {
+        world.add_many(&writer(1), ledger, ids, &payload).await;
+    }
+    world.leave_only_the_index().await;
+    let before = world.locate_short(request(7, 0..1)).await.unwrap();
+
+    world.store.delete(ledger(9)).await.unwrap();
+    world.compact(FreeSpace::PLENTY).await;
+    world.leave_only_the_index().await;
+    let after = world.locate_short(request(7, 0..1)).await.unwrap();
+    assert_ne!(after, before);
+    assert_eq!(after, [world.location(7, 0).await]);
+
+    assert!(world.locate_short(request(8, 0..1)).await.is_some());
+    world.store.delete(ledger(7)).await.unwrap();
+    assert_eq!(world.locate_short(request(7, 0..1)).await, None);
+    world.remove_entries(&[8]).await;
+    for _ in 0..2 {
+        assert_eq!(world.locate_short(request(7, 0..1)).await, None);
+        assert_eq!(world.locate_short(request(8, 0..1)).await, None);
+        world.leave_only_the_index().await;
+    }
+}
