@@ -4,6 +4,7 @@
  * Accesses are served in their order of arrival, and each returns one latency after it was served, or when the real
  * disk is done if that is later. A buffered read counts with what the kernel fetches for it, including its read-ahead.
  * Buffered writes count as one access at the next fdatasync. The file system's own journal is not modelled.
+ * A bookie calls preadv2 past libc, so the model refuses that call, and all reads take the path that may block.
  *
  * Variables:
  *   VOLUME_SLOWDOWN    makes the volume this many times slower, so that a small machine can saturate it.
@@ -14,13 +15,17 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -71,6 +76,20 @@ __attribute__((constructor)) static void read_variables(void) {
     const char *directory = getenv("VOLUME_READ_TIMES");
     if (directory) {
         read_time_ns = map_counter(directory);
+    }
+}
+
+__attribute__((constructor)) static void refuse_preadv2(void) {
+    struct sock_filter filter[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_preadv2, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EOPNOTSUPP),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    struct sock_fprog program = {sizeof filter / sizeof *filter, filter};
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) != 0) {
+        fprintf(stderr, "cannot model a volume: %m: use a kernel with seccomp\n");
+        exit(1);
     }
 }
 
