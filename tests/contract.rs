@@ -75,8 +75,9 @@ fn released_messages_keep_their_fields() {
     let released = compile(&root().join("tests/releases/proto")).descriptor_pool();
     let mut field_count = 0;
     for message in messages(&released) {
-        let name = message.full_name();
-        let kept = current.get_message_by_name(name).unwrap_or_else(|| panic!("no {name}"));
+        // The name of a message is not sent.
+        let name = message.full_name().replace("OpenTail", "OpenPush");
+        let kept = current.get_message_by_name(&name).unwrap_or_else(|| panic!("no {name}"));
         assert_keeps_fields(&message, &kept);
         field_count += message.fields().len();
     }

@@ -93,7 +93,7 @@ impl Service for BookieService {
                 kind::FENCE => {
                     respond(stream, kind::FENCE_STATUS, bookie.fence(&frame).await).await
                 }
-                kind::OPEN_TAIL => bookie.serve_push(&frame, stream).await,
+                kind::OPEN_PUSH => bookie.serve_push(&frame, stream).await,
                 kind::CHECK_REPLICAS => {
                     respond(stream, kind::REPLICAS_PROGRESS, bookie.check_replicas(&frame).await)
                         .await

@@ -1,11 +1,12 @@
 //! The client's communication with bookies.
 //!
 //! [`Connections`] resolves a bookie by its id, and shares connections for adds and for reads. They
-//! carry four kinds of streams:
+//! carry five kinds of streams:
 //! - an [`add_stream`] carries the entries of many ledgers, each in an [`AddSession`];
 //! - a [`push_stream`] tails one stripe of an open ledger;
+//! - a [`short_stream`] carries the short reads of many ledgers;
 //! - a [`range_stream`] reads a range of a ledger, within the limits of [`read_load`];
-//! - a [`read_stream`] asks one bookie for each of some entries, as a recovery must.
+//! - a [`recovery_stream`] asks one bookie for each of some entries, as a recovery must.
 //!
 //! The [`registry`] tracks which bookies are running and which have failed recently.
 
@@ -53,8 +54,8 @@ pub(crate) mod read_budget;
 #[cfg(test)]
 mod read_limit_tests;
 mod read_load;
-pub(crate) mod read_stream;
 mod ready_list;
+pub(crate) mod recovery_stream;
 mod registry;
 mod send_queue;
 mod short_queues;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{
-    FragmentDescriptor, Missing, OpenSession, OpenTail, SessionRefused, decode_number,
+    FragmentDescriptor, Missing, OpenPush, OpenSession, SessionRefused, decode_number,
     encode_number, encode_session, kind,
 };
 use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId, Refusal};
@@ -68,8 +68,8 @@ impl TestBookie {
         AddStream(self.open(&frames).await)
     }
 
-    async fn tail(&self, tail: OpenTail) -> Stream {
-        self.open(&[Frame::message(kind::OPEN_TAIL, &tail)]).await
+    async fn tail(&self, tail: OpenPush) -> Stream {
+        self.open(&[Frame::message(kind::OPEN_PUSH, &tail)]).await
     }
 }
 
@@ -97,9 +97,9 @@ impl AddStream {
     }
 }
 
-fn tail(credit: u64) -> OpenTail {
+fn tail(credit: u64) -> OpenPush {
     let creation = Uuid::from_u128(1).as_bytes().to_vec();
-    OpenTail { ledger: LEDGER, creation, stripes: 1, credit, ..OpenTail::default() }
+    OpenPush { ledger: LEDGER, creation, stripes: 1, credit, ..OpenPush::default() }
 }
 
 fn number(kind: u8, number: u64) -> Frame {
@@ -199,7 +199,7 @@ async fn a_stripe_is_pushed_to_its_end() {
         writer.add(id, None).await;
     }
     // The client knows the end from the metadata of the closed ledger. The bookie does not.
-    let stripe = OpenTail { from: 1, to: Some(9), stripes: 3, stripe: 2, ..tail(1 << 20) };
+    let stripe = OpenPush { from: 1, to: Some(9), stripes: 3, stripe: 2, ..tail(1 << 20) };
     let mut stream = bookie.tail(stripe).await;
     for expected in ["entry 2", "entry 5", "missing 8: never stored the entry", "end"] {
         assert_eq!(next_push(&mut stream).await, expected);
@@ -211,11 +211,11 @@ async fn a_stripe_is_pushed_to_its_end() {
 async fn invalid_requests_are_rejected() {
     let bookie = TestBookie::start().await;
     for (stripes, stripe) in [(0, 0), (3, 3), (65, 1)] {
-        let mut stream = bookie.tail(OpenTail { stripes, stripe, ..tail(9) }).await;
+        let mut stream = bookie.tail(OpenPush { stripes, stripe, ..tail(9) }).await;
         let error = next_push(&mut stream).await;
         assert!(error.contains("1 to 64"), "{error}");
     }
-    let mut stream = bookie.tail(OpenTail { from: u64::MAX - 1, stripes: 64, ..tail(9) }).await;
+    let mut stream = bookie.tail(OpenPush { from: u64::MAX - 1, stripes: 64, ..tail(9) }).await;
     stream.sender.send(&number(kind::ENTRY, 1)).await.unwrap();
     assert!(next_push(&mut stream).await.contains("credit"));
     bookie.cluster.stop().await;

@@ -19,7 +19,7 @@ use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 /// Entries that were read are sent after this time, even if the rest of their batch is not read yet.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the read streams and push streams of one connection share.
+/// What the streams of one connection share that read entries.
 pub(super) struct ConnectionReads {
     pub(super) memory: ReadMemory,
     turns: SendTurns,

@@ -1,12 +1,12 @@
 //! Push streams, on which the bookie pushes some stripes of a ledger: a [`range`], or a [`tail`] with the entries as they
-//! are confirmed. Both begin with an `OpenTail` request, which has a last entry only for a range.
+//! are confirmed. Both begin with an `OpenPush` request, which has a last entry only for a range.
 //!
 //! A *stripe* is every n-th entry: stripe 1 of 3 has the entries 1, 4, 7 and so on. The client grants *credit*, in
 //! bytes, and the bookie pauses when that is used up.
 
 use std::mem;
 
-use inkfast_protocol::messages::{Missing, OpenTail, Subscription, decode_number, kind};
+use inkfast_protocol::messages::{Missing, OpenPush, Subscription, decode_number, kind};
 use inkfast_protocol::{EntryId, LedgerIdentity, Refusal, Stripes};
 use inkfast_wire::{Frame, FrameBatch, Stream};
 use prost::Message;
@@ -59,9 +59,9 @@ impl BookieService {
 }
 
 impl PushStream {
-    fn new(request: &OpenTail) -> Result<Self, Refusal> {
+    fn new(request: &OpenPush) -> Result<Self, Refusal> {
         let Subscription { ledger, stripe, filter } = request.parse()?;
-        let OpenTail { from, credit, accepts_runs, .. } = *request;
+        let OpenPush { from, credit, accepts_runs, .. } = *request;
         let stripes = filter.unwrap_or(stripe);
 
         Ok(Self {

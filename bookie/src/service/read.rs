@@ -1,4 +1,4 @@
-//! Read streams, on which a client asks for entries by their ids.
+//! Recovery streams, on which a client asks for entries by their ids.
 
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Read, kind};
@@ -91,7 +91,7 @@ impl BookieService {
 
 fn parse(request: &Frame) -> Result<(LedgerIdentity, Read), Refusal> {
     if request.kind != kind::READ {
-        return Err(bad_request("a read stream accepts only read requests"));
+        return Err(bad_request("a recovery stream accepts only read requests"));
     }
     let request: Read = decode(request)?;
     Ok((request.parse()?, request))

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use inkfast_disk::{Disk, Executor, MemoryDisk};
 use inkfast_protocol::gate::AddSource;
-use inkfast_protocol::messages::{OpenSession, OpenTail, Read, encode_session};
+use inkfast_protocol::messages::{OpenPush, OpenSession, Read, encode_session};
 use inkfast_protocol::{ENTRY_HEADER_BYTES, Entry, EntryHeader, LedgerId, WriterId};
 use inkfast_wire::{
     CertificateAuthority, Connection, Endpoint, Identity, Net, Remote, Role, ServerConfig, Target,
@@ -128,8 +128,8 @@ async fn a_client_gets_notices_while_other_connections_hold_the_memory() {
     }
     let pair = Pair::new(bookie).await;
     let Stream { mut sender, mut receiver } = pair.connection.open_stream().await.unwrap();
-    let open = OpenTail { notice_interval_ms: 10, ..tail().decode().unwrap() };
-    sender.send(&Frame::message(kind::OPEN_TAIL, &open)).await.unwrap();
+    let open = OpenPush { notice_interval_ms: 10, ..tail().decode().unwrap() };
+    sender.send(&Frame::message(kind::OPEN_PUSH, &open)).await.unwrap();
     let mut frame = timeout(SEND_TIMEOUT, receiver.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(frame.kind, kind::BUSY);
 
@@ -204,15 +204,15 @@ fn read(entries: Vec<u64>) -> Frame {
 
 fn tail() -> Frame {
     let credit = 100 * ENTRY_BYTES as u64;
-    let tail = OpenTail {
+    let tail = OpenPush {
         ledger: LEDGER,
         to: Some(9),
         stripes: 1,
         credit,
         creation: creation(),
-        ..OpenTail::default()
+        ..OpenPush::default()
     };
-    Frame::message(kind::OPEN_TAIL, &tail)
+    Frame::message(kind::OPEN_PUSH, &tail)
 }
 
 /// Sends as much as the stream takes without its client reading.

@@ -15,7 +15,7 @@
 //! | 7 | fence | client | [`Fence`]; the bookie responds with 8 or 5 |
 //! | 8 | fence status | bookie | [`FenceStatus`] |
 //! | 9 | confirmed | both | fixed: last add confirmed, an entry id u64 |
-//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3 or 31, 9, 12 and 32 until either side closes the stream |
+//! | 10 | open push | client | [`OpenPush`]; the bookie sends 3 or 31, 9, 12 and 32 until either side closes the stream |
 //! | 11 | credit | client | fixed: additional bytes u64 that the bookie may push |
 //! | 12 | missing | bookie | [`Missing`] |
 //! | 13 | close session | client | fixed: session number u32; the client sends nothing more in this session |
@@ -70,8 +70,8 @@
 //!   entry's session must be the current one for each part. The next frame 34, or the close of that session, discards an
 //!   incomplete entry. The bookie refuses the stream if the next 64 KiB take more than 30 s.
 //!
-//! # Read streams and fences
-//! On a read stream, the client may send any number of reads (6). A fence (7) is a single request with a
+//! # Recovery streams and fences
+//! On a recovery stream, the client may send any number of reads (6). A fence (7) is a single request with a
 //! single response.
 //!
 //! # Short read streams
@@ -111,24 +111,24 @@ use bytes::Bytes;
 pub use crate::proto::{
     CheckReplicas, DirectoryLoad, Ends, Fence, FenceStatus, FragmentDescriptor, GetEnds, GetLoad,
     Holding, Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings, Load, Missing,
-    OpenSession, OpenTail, Probe, ProbeResult, Read, ReadMirror, Refused, ReplicaProgress,
+    OpenPush, OpenSession, Probe, ProbeResult, Read, ReadMirror, Refused, ReplicaProgress,
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
     SurveyResult, UnenforcedPolicy,
 };
 pub use append::{Added, LOOKUP_NOTICE, Receipt, SESSIONS_MAX, decode_session, encode_session};
+pub use push::Subscription;
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
 pub use short_read::{ShortRead, ShortResponse};
-pub use tail::Subscription;
 
 /// How many buckets of a [`DirectoryLoad`]'s histograms span a doubling of the latency.
 pub const BUCKETS_PER_DOUBLING: f64 = 4.0;
 
 mod append;
 mod label;
+mod push;
 mod read;
 mod replicas;
 mod short_read;
-mod tail;
 
 /// The maximum number of entry ids in [`Holding::sample`].
 pub const SAMPLE_MAX: usize = 64;
@@ -156,7 +156,7 @@ pub mod kind {
     /// Reports a last add confirmed.
     pub const CONFIRMED: u8 = 9;
     /// Subscribes to one stripe of a ledger.
-    pub const OPEN_TAIL: u8 = 10;
+    pub const OPEN_PUSH: u8 = 10;
     /// Grants flow control credit to a push stream.
     pub const CREDIT: u8 = 11;
     /// Reports an entry that cannot be pushed.

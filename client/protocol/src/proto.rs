@@ -226,7 +226,7 @@ pub struct FenceStatus {
 /// Subscribes to the entries of one stripe of a ledger: those between `from` and `to` with
 /// entry mod stripes = stripe. The bookie pushes each entry once it is confirmed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OpenTail {
+pub struct OpenPush {
     /// The ledger's id.
     #[prost(uint64, tag = "1")]
     pub ledger: u64,

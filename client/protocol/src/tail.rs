@@ -1,7 +1,7 @@
 //! The tail: follows a ledger as it is written, and delivers its entries in order until the ledger is
 //! closed.
 //!
-//! The ledger is divided into E *stripes*. Stripe r consists of the entries whose write set starts at place
+//! The ledger is divided into E *stripes*. PushedStripe r consists of the entries whose write set starts at place
 //! r. One bookie of that write set pushes the stripe, preferably not the first: the others also store the
 //! next entry, and so learn sooner that this one is confirmed. If E = Qw, the ledger may be a single stripe instead, so
 //! that its runs are pushed whole.
@@ -36,7 +36,7 @@ pub struct Tail {
     next: EntryId,
     /// The highest entry that is known to be confirmed. For a closed ledger, its last entry.
     confirmed: Option<EntryId>,
-    stripes: Vec<Stripe>,
+    stripes: Vec<PushedStripe>,
     last_stream: StreamId,
     /// The bookies that could not be reached or were too slow. They are asked last, until they push
     /// an entry.
@@ -52,7 +52,7 @@ pub struct Tail {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Stripe {
+struct PushedStripe {
     /// The next entry to receive.
     next: EntryId,
     /// The received entries that are not delivered yet.
@@ -122,7 +122,7 @@ impl Tail {
         );
 
         let stripes = stripes as u64;
-        let new_stripe = |stripe: u64| Stripe {
+        let new_stripe = |stripe: u64| PushedStripe {
             // This is the stripe's lowest entry that is not below `from`. With 3 stripes and `from` = 7, the stripes
             // 0, 1 and 2 start at the entries 9, 7 and 8.
             next: EntryId::new(
@@ -171,7 +171,7 @@ impl Tail {
 
         self.unresponsive.remove(&bookie);
         self.note_confirmed(entries.run().last_add_confirmed());
-        let Stripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
+        let PushedStripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
         // The stripe's next entry is `stripe_count` after the last one received, which is `ids.end - 1`.
         *next = EntryId::new(ids.end.get().saturating_add(stripe_count - 1));
         held.push_back(entries);
@@ -305,7 +305,7 @@ impl Tail {
     pub fn on_overdue(&mut self) {
         if let Some(entry) = self.awaited_entry() {
             let stripe = self.stripe_of(entry);
-            let Stripe { tried, overdue, .. } = &mut self.stripes[stripe];
+            let PushedStripe { tried, overdue, .. } = &mut self.stripes[stripe];
             // Clearing `tried` makes every bookie eligible again. Repeated calls must not restart that last attempt.
             if !*overdue {
                 *overdue = true;
@@ -320,7 +320,7 @@ impl Tail {
         self.near = near;
 
         for stripe in 0..self.stripes.len() {
-            let Stripe { next, source, tried, .. } = &self.stripes[stripe];
+            let PushedStripe { next, source, tried, .. } = &self.stripes[stripe];
             let has_far_source = matches!(source, StripeSource::Stream { bookie, .. } if !self.near.contains(bookie));
             // A stripe stays where it is if some bookies have already failed to push its next entry.
             if has_far_source
@@ -356,7 +356,9 @@ impl Tail {
         // witness is needed then. Nor does a closed ledger need one; only such a ledger has an entry count.
         let is_ruled_out = |bookie: &BookieId| match &self.stripes[..] {
             _ if self.is_pushed_from_near() => self.near.contains(bookie),
-            [Stripe { source: StripeSource::Stream { bookie: only, .. }, .. }] => bookie == only,
+            [PushedStripe { source: StripeSource::Stream { bookie: only, .. }, .. }] => {
+                bookie == only
+            }
             _ => true,
         };
         if self.metadata.entry_count().is_some() {
@@ -373,7 +375,7 @@ impl Tail {
     /// Returns whether only near bookies push, although the ensemble has others.
     fn is_pushed_from_near(&self) -> bool {
         let is_far = |bookie: &BookieId| !self.near.contains(bookie);
-        let has_far_source = |stripe: &Stripe| matches!(&stripe.source, StripeSource::Stream { bookie, .. } if is_far(bookie));
+        let has_far_source = |stripe: &PushedStripe| matches!(&stripe.source, StripeSource::Stream { bookie, .. } if is_far(bookie));
         !self.near.is_empty()
             && !self.stripes.iter().any(has_far_source)
             && self.metadata.last_fragment().ensemble.iter().any(is_far)
@@ -392,7 +394,7 @@ impl Tail {
         stripe: usize,
         is_running: impl Fn(BookieId) -> bool,
     ) -> Option<BookieId> {
-        let Stripe { next, source: StripeSource::Stream { bookie, .. }, tried, .. } =
+        let PushedStripe { next, source: StripeSource::Stream { bookie, .. }, tried, .. } =
             &self.stripes[stripe]
         else {
             return None;
@@ -446,7 +448,7 @@ impl Tail {
     /// Replaces the stripe's stream if its bookie does not store the next entry, or if the metadata
     /// now confirms entries that the bookie does not know to be confirmed.
     fn check_stream(&mut self, stripe: usize) {
-        let Stripe { next, source: StripeSource::Stream { bookie, to, .. }, .. } =
+        let PushedStripe { next, source: StripeSource::Stream { bookie, to, .. }, .. } =
             self.stripes[stripe]
         else {
             return;
@@ -505,7 +507,7 @@ impl Tail {
 
     /// Notes that a bookie cannot push the next entry of a stripe, and tries another one.
     fn try_next_bookie(&mut self, stripe: usize, bookie: BookieId, refusal: Refusal) {
-        let Stripe { tried, refusals, .. } = &mut self.stripes[stripe];
+        let PushedStripe { tried, refusals, .. } = &mut self.stripes[stripe];
         tried.insert(bookie);
         refusals.retain(|(other, _)| *other != bookie);
         refusals.push((bookie, refusal));
@@ -538,7 +540,7 @@ impl Tail {
     ///
     /// If the entry is unreadable, the tail fails. Otherwise the stripe retries after a backoff.
     fn decide_exhausted(&mut self, stripe: usize) {
-        let Stripe { next, tried, refusals, overdue, .. } = &self.stripes[stripe];
+        let PushedStripe { next, tried, refusals, overdue, .. } = &self.stripes[stripe];
         let is_definite =
             |refusal: &Refusal| matches!(refusal, Refusal::Absent | Refusal::Corrupt(_));
 

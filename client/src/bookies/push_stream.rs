@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{
-    Missing, OpenTail, Subscription, decode_number, decode_run, encode_number, kind,
+    Missing, OpenPush, Subscription, decode_number, decode_run, encode_number, kind,
 };
 use inkfast_protocol::tail::StreamId;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal, Run, RunSlice, Stripes};
@@ -12,14 +12,14 @@ use tokio::time::Duration;
 
 use super::congestion::CongestionDetector;
 use super::connections::{Connections, refusal, unreachable};
-use super::read_stream::slice_of;
+use super::recovery_stream::slice_of;
 
 /// The parameters of a stream.
 pub(crate) struct PushStream {
     pub(crate) id: StreamId,
     pub(crate) bookie: BookieId,
     /// The request. Its credit is filled in when the stream opens.
-    pub(crate) request: OpenTail,
+    pub(crate) request: OpenPush,
 }
 
 /// Events of one stream, in their order.
@@ -78,7 +78,7 @@ async fn follow(
     let mut sender = opened.sender;
     let mut receiver = opened.receiver;
     request.credit = *granted.borrow_and_update();
-    let open = Frame::message(kind::OPEN_TAIL, &request);
+    let open = Frame::message(kind::OPEN_PUSH, &request);
     connections.within(deadline, async { sender.send(&open).await.map_err(unreachable) }).await?;
     let mut sent_credit = request.credit;
     let mut stripe = StripeDecoder::new(&request)?;
@@ -126,7 +126,7 @@ pub(super) struct StripeDecoder {
 }
 
 impl StripeDecoder {
-    pub(super) fn new(request: &OpenTail) -> Result<Self, Refusal> {
+    pub(super) fn new(request: &OpenPush) -> Result<Self, Refusal> {
         let Subscription { ledger, stripe, filter } = request.parse()?;
         Ok(Self { ledger: ledger.id, next: request.from, stripes: stripe, filter })
     }
@@ -217,13 +217,13 @@ mod tests {
 
     #[test]
     fn a_copy_that_is_corrupt_or_is_another_entry_is_missing() {
-        let request = OpenTail {
+        let request = OpenPush {
             ledger: 7,
             creation: vec![1; 16],
             from: 2,
             stripes: 3,
             stripe: 2,
-            ..OpenTail::default()
+            ..OpenPush::default()
         };
         let mut corrupt = entry_bytes(7, 5);
         corrupt[30] ^= 1;

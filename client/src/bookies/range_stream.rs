@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use inkfast_protocol::messages::{OpenTail, kind};
+use inkfast_protocol::messages::{OpenPush, kind};
 use inkfast_protocol::reader::{Request, RequestId};
 use inkfast_protocol::{LedgerIdentity, Refusal, RunSlice};
 use inkfast_wire::sync::Mutex;
@@ -116,7 +116,7 @@ impl RangeStream {
     /// Sends the request in its turn, and reports the entries. Returns the last event.
     async fn fetch(&self) -> Result<RangeEvent, Refusal> {
         let Request { bookie, from, to, stripes, credit, .. } = self.request;
-        let open_tail = OpenTail {
+        let open_tail = OpenPush {
             ledger: self.ledger.id.get(),
             creation: self.ledger.creation_bytes(),
             from: from.get(),
@@ -124,7 +124,7 @@ impl RangeStream {
             credit,
             accepts_runs: true,
             notice_interval_ms: notice_interval_ms(self.hedging_delay),
-            ..OpenTail::of_stripes(stripes)
+            ..OpenPush::of_stripes(stripes)
         };
 
         // The slot is held until this function returns. Getting it counts as the request's first progress.
@@ -133,7 +133,7 @@ impl RangeStream {
 
         let Stream { mut sender, receiver } =
             self.connections.open_reads(bookie, open_tail.ledger).await?;
-        sender.send(&Frame::message(kind::OPEN_TAIL, &open_tail)).await.map_err(unreachable)?;
+        sender.send(&Frame::message(kind::OPEN_PUSH, &open_tail)).await.map_err(unreachable)?;
         // Finishing the sender says that no more credit follows, so the bookie ends the stream once the credit is used.
         sender.finish();
         self.receive(receiver, StripeDecoder::new(&open_tail)?).await

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_protocol::messages::{OpenTail, kind};
+use inkfast_protocol::messages::{OpenPush, kind};
 use inkfast_protocol::reader::{Request, RequestId};
 use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, Stripes};
 use inkfast_wire::{Frame, Peer, Service, Stream};
@@ -30,7 +30,7 @@ impl Service for StuckBookie {
     async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
         let Ok(Some(frame)) = stream.receiver.next().await else { return };
         // The test may have ended.
-        let _ = self.requested.send(frame.decode::<OpenTail>().unwrap().from);
+        let _ = self.requested.send(frame.decode::<OpenPush>().unwrap().from);
         let notice = Frame { kind: kind::BUSY, body: Vec::new().into() };
         while self.is_busy && stream.sender.send(&notice).await.is_ok() {
             sleep(Duration::from_millis(10)).await;

@@ -16,7 +16,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use super::HEDGING_DELAY;
 use super::connections::{Connections, WeakConnections, no_response};
-use super::read_stream::slice_of;
+use super::recovery_stream::slice_of;
 use super::short_queues::{Queued, Waiting};
 
 /// A stream ends once it has had no read for this long, so that its connection can be closed.

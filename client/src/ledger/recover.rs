@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Error;
-use crate::bookies::read_stream::ReadResponse;
+use crate::bookies::recovery_stream::ReadResponse;
 use crate::bookies::{Bookies, Connections, denial, silent, unconfirmed};
 use crate::placement::{self, Purpose, Rule, Vacancies};
 use crate::turn::Turn;

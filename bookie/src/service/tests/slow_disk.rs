@@ -32,15 +32,15 @@ async fn push() -> (MemoryDisk, Pair, Stream, JoinHandle<Served>) {
     }
     DELAY_MS.set(100);
     let (to, credit) = (Some(ENTRIES - 1), u64::MAX);
-    let open = OpenTail {
+    let open = OpenPush {
         ledger: LEDGER,
         to,
         stripes: 1,
         credit,
         creation: creation(),
-        ..OpenTail::default()
+        ..OpenPush::default()
     };
-    let first = Frame::message(kind::OPEN_TAIL, &open);
+    let first = Frame::message(kind::OPEN_PUSH, &open);
     let (pair, client, server) = Pair::streams(&first).await;
     let bookie = BookieService::new(directories, LedgerAccess::default());
     (disk, pair, client, tokio::spawn(async move { bookie.serve_push(&first, server).await }))

@@ -1,4 +1,4 @@
-//! The messages of read streams and fences.
+//! The messages of recovery streams and fences.
 
 use super::{Fence, Read, bad};
 use crate::{LedgerIdentity, Refusal};

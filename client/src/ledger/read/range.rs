@@ -447,7 +447,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use futures::StreamExt;
-    use inkfast_protocol::messages::{FenceStatus, Missing, OpenTail, kind};
+    use inkfast_protocol::messages::{FenceStatus, Missing, OpenPush, kind};
     use inkfast_protocol::{EntryHeader, LedgerId};
     use inkfast_wire::{Frame, Peer, Service, Stream as WireStream};
 
@@ -490,8 +490,8 @@ mod tests {
     impl Service for FailingBookie {
         async fn serve(&self, _: Arc<Peer>, mut stream: WireStream) {
             let Ok(Some(frame)) = stream.receiver.next().await else { return };
-            let responses = if frame.kind == kind::OPEN_TAIL {
-                let OpenTail { ledger, from, to, .. } = frame.decode().unwrap();
+            let responses = if frame.kind == kind::OPEN_PUSH {
+                let OpenPush { ledger, from, to, .. } = frame.decode().unwrap();
                 (from..=to.unwrap()).map(|entry| self.entry(ledger, entry)).collect()
             } else {
                 vec![self.status()]

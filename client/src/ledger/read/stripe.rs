@@ -8,7 +8,7 @@ use tokio::time::Duration;
 const LATENESS_MAX: Duration = Duration::from_secs(8);
 
 /// How much the bookie that serves a stripe may push, and how long its next entry may take.
-pub(super) struct Stripe {
+pub(super) struct StripeFlow {
     /// The bytes that were granted to the stream in all. The stream ends when this is dropped.
     granted: watch::Sender<u64>,
     /// The bytes that the bookie may still push. Below 0 after an entry that was larger than the
@@ -23,7 +23,7 @@ pub(super) struct Stripe {
     may_change_quickly: bool,
 }
 
-impl Stripe {
+impl StripeFlow {
     pub(super) fn new(lateness: Duration) -> Self {
         Self {
             granted: watch::Sender::new(0),
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn credit_bounds_what_waits_for_the_user_and_never_runs_out_for_good() {
-        let mut stripe = Stripe::new(Duration::ZERO);
+        let mut stripe = StripeFlow::new(Duration::ZERO);
         let mut granted = stripe.begin_stream(LIMIT);
         let mut pushed = 0;
         let mut random = fastrand::Rng::with_seed(7);
@@ -138,7 +138,7 @@ mod tests {
     fn a_slow_link_gets_the_time_that_it_needs() {
         let least = Duration::from_secs(1);
         let needed = Duration::from_secs(6);
-        let mut stripe = Stripe::new(least);
+        let mut stripe = StripeFlow::new(least);
         let mut times_late = 0;
         for _ in 0..10 {
             let mut took = Duration::ZERO;

@@ -14,7 +14,7 @@ use std::mem;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::subscription::Subscription;
-use inkfast_protocol::messages::OpenTail;
+use inkfast_protocol::messages::OpenPush;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerId, MetadataVersion, Refusal, RunSlice, Stripes,
@@ -27,7 +27,7 @@ use tokio::time::{Duration, Instant, sleep_until};
 use super::delivery::{self, Delivery};
 use super::range;
 use super::reader::LedgerReader;
-use super::stripe::Stripe;
+use super::stripe::StripeFlow;
 use super::witness::{self, Witness};
 use crate::bookies::denial;
 use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
@@ -183,7 +183,7 @@ struct TailDriver {
     /// The version of the metadata that the tail has.
     version: MetadataVersion,
     metadata_watch: Subscription<VersionedLedger>,
-    stripes: Vec<Stripe>,
+    stripes: Vec<StripeFlow>,
     /// The sender that each stream clones to report its events.
     event: mpsc::Sender<PushEvents>,
     events: mpsc::Receiver<PushEvents>,
@@ -234,7 +234,7 @@ impl TailDriver {
             Some(tail) => tail.resume(metadata, first_entry),
             None => Tail::new(metadata, first_entry, stripe_count, preferences),
         };
-        let stripes = (0..stripe_count).map(|_| Stripe::new(late_after));
+        let stripes = (0..stripe_count).map(|_| StripeFlow::new(late_after));
         Self {
             metadata_watch: reader.connections.catalog().subscribe_to_ledger(ledger),
             stripes: stripes.collect(),
@@ -322,7 +322,7 @@ impl TailDriver {
             match action {
                 TailAction::OpenStream { stream, bookie, stripe, from, to } => {
                     let stripes = Stripes::of_entries(self.stripes.len() as u64, [stripe as u64]);
-                    let request = OpenTail {
+                    let request = OpenPush {
                         ledger: ledger.get(),
                         creation: self.reader.identity().creation_bytes(),
                         from: from.get(),
@@ -330,7 +330,7 @@ impl TailDriver {
                         accepts_runs: true,
                         notice_interval_ms: self.on_new_stream(from),
                         // The stream fills in the credit when it opens.
-                        ..OpenTail::of_stripes(stripes)
+                        ..OpenPush::of_stripes(stripes)
                     };
                     self.open_stream(stripe, PushStream { id: stream, bookie, request }, allowance);
                 }
@@ -434,7 +434,7 @@ impl TailDriver {
     fn prefer_near(&mut self) {
         if self.near_at <= self.quiet_since {
             self.near_at = self.quiet_since + NEAR_INTERVAL;
-            self.stripes.iter_mut().for_each(Stripe::allow_quick_change);
+            self.stripes.iter_mut().for_each(StripeFlow::allow_quick_change);
             let reader = self.reader.clone();
             self.requests
                 .push(Box::pin(async move { Response::Near(reader.caught_up_near().await) }));

@@ -3,7 +3,7 @@
 //! Nothing would tell such a tail that its source lags. So another bookie reports its last add confirmed, on a push
 //! stream without credit.
 
-use inkfast_protocol::messages::OpenTail;
+use inkfast_protocol::messages::OpenPush;
 use inkfast_protocol::tail::StreamId;
 use inkfast_protocol::{BookieId, LedgerIdentity};
 use inkfast_wire::Backoff;
@@ -48,11 +48,11 @@ impl Witness {
             let no_credit = watch::Sender::new(0);
             let mut backoff = BACKOFF;
             for bookie in bookies.into_iter().cycle() {
-                let request = OpenTail {
+                let request = OpenPush {
                     ledger: ledger.id.get(),
                     creation: ledger.creation_bytes(),
                     stripes: 1,
-                    ..OpenTail::default()
+                    ..OpenPush::default()
                 };
                 let stream = PushStream { id: STREAM, bookie, request };
                 let credit = no_credit.subscribe();

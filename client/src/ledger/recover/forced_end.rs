@@ -14,7 +14,7 @@ use inkfast_protocol::{LedgerIdentity, Refusal};
 
 use super::losses;
 use crate::Error;
-use crate::bookies::read_stream::ReadResponse;
+use crate::bookies::recovery_stream::ReadResponse;
 use crate::bookies::{Connections, denial};
 use crate::clock::unix_time_ms;
 

@@ -10,7 +10,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, LedgerMetadata, Refusa
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
+use crate::bookies::recovery_stream::{self, ReadResponse, RecoveryStream};
 use crate::bookies::{Connections, denial};
 
 /// How many entries are examined together.
@@ -132,7 +132,7 @@ pub(super) async fn read(
     }
 
     let stream =
-        ReadStream { bookie, ledger, fence: false, deadline: connections.deadlines().read };
+        RecoveryStream { bookie, ledger, fence: false, deadline: connections.deadlines().read };
     let (requests, request_receiver) = mpsc::channel(1);
     // The send cannot fail, because the queue is new.
     let _ = requests.try_send(entries);
@@ -148,8 +148,8 @@ pub(super) async fn read(
         }
     };
     // Only a recovery's deadline depends on the time of a transfer.
-    let transferred_at = read_stream::TransferTime::default();
+    let transferred_at = recovery_stream::TransferTime::default();
     let reading =
-        read_stream::run(connections.clone(), stream, request_receiver, sender, transferred_at);
+        recovery_stream::run(connections.clone(), stream, request_receiver, sender, transferred_at);
     tokio::join!(reading, visiting);
 }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::QUEUE_MAX;
-use crate::bookies::read_stream::{self, ReadResponse, ReadStream, TransferTime};
+use crate::bookies::recovery_stream::{self, ReadResponse, RecoveryStream, TransferTime};
 use crate::bookies::{AddEvent, Bookies, HEDGING_DELAY, SendQueue};
 
 /// A bookie's response, or the end of its stream.
@@ -44,7 +44,7 @@ pub(super) struct WriteTarget {
     pub(super) tenure: Tenure,
 }
 
-/// The read stream of a place.
+/// The recovery stream of a place.
 struct OpenReads {
     requests: mpsc::Sender<Vec<EntryId>>,
     opened_at: Instant,
@@ -159,7 +159,7 @@ impl Streams {
         }
     }
 
-    /// Requests entries on the read stream of a place. Opens a new stream if there is none that accepts the request.
+    /// Requests entries on the recovery stream of a place. Opens a new stream if there is none that accepts the request.
     fn read(&mut self, round: Round, place: usize, bookie: BookieId, mut entries: Vec<EntryId>) {
         if let Some(reads) = self.reads.get(&(round, place)) {
             match reads.requests.try_send(entries) {
@@ -171,13 +171,13 @@ impl Streams {
 
         let connections = self.bookies.connections().clone();
         let deadline = connections.deadlines().read.saturating_mul(self.patience());
-        let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
+        let stream = RecoveryStream { bookie, ledger: self.ledger, fence: true, deadline };
         let (sender, mut responses) = mpsc::channel(1);
         let (requests, request_receiver) = mpsc::channel(QUEUE_MAX);
         // The send cannot fail, because the queue is new.
         let _ = requests.try_send(entries);
         let transferred_at = TransferTime::default();
-        self.spawn(read_stream::run(
+        self.spawn(recovery_stream::run(
             connections,
             stream,
             request_receiver,

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use inkfast_protocol::messages::{FenceStatus, OpenTail, kind};
+use inkfast_protocol::messages::{FenceStatus, OpenPush, kind};
 use inkfast_protocol::{EntryHeader, EntryId, LedgerId, RunBuilder};
 use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ impl Service for QuietBookie {
             let status = FenceStatus { last_add_confirmed: Some(0), ..FenceStatus::default() };
             stream.sender.send(&Frame::message(kind::FENCE_STATUS, &status)).await.unwrap();
         } else if self.was_asked.load(Ordering::SeqCst) {
-            let ledger = LedgerId::new(frame.decode::<OpenTail>().unwrap().ledger).unwrap();
+            let ledger = LedgerId::new(frame.decode::<OpenPush>().unwrap().ledger).unwrap();
             stream.sender.send(&first_entry(ledger)).await.unwrap();
         }
         pending().await

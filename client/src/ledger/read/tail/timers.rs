@@ -2,7 +2,7 @@
 //!
 //! Once any bookie has reported an entry as confirmed, a source that does not deliver it is late, whether it is dead, has
 //! a slow disk or lags behind the writer. If it sends nothing, it is left after the hedging delay of range reads. If the
-//! link may be the cause, it gets the [lateness](crate::ledger::read::stripe::Stripe::lateness) of its stripe: a second
+//! link may be the cause, it gets the [lateness](crate::ledger::read::stripe::StripeFlow::lateness) of its stripe: a second
 //! or more.
 
 use inkfast_protocol::EntryId;
@@ -13,8 +13,6 @@ use super::{Response, TailDriver};
 use crate::bookies::HEDGING_DELAY;
 use crate::bookies::push_stream::notice_interval_ms;
 
-/// How long a confirmed entry may be missing before its whole write set is asked once more.
-const OVERDUE: Duration = Duration::from_secs(30);
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
 /// that push may have lost the connection to the writer.
 const QUIET: Duration = Duration::from_secs(10);
@@ -33,7 +31,7 @@ pub(super) struct Awaited {
     asked_at: Instant,
     /// When to check whether that bookie is late.
     late_at: Instant,
-    /// When this expires, the whole write set is asked once more.
+    /// When this `quorum` deadline expires, the whole write set is asked once more.
     overdue: StallTimer,
     /// When the responses of the ensemble last waited for the link, as of the last alarm.
     link_progressed_at: Option<Instant>,
@@ -62,7 +60,8 @@ impl TailDriver {
             if awaited.overdue_at() <= now {
                 // Restart both timers, so that the entry does not also count as late: if this process was suspended,
                 // the entry may be among the queued events.
-                awaited.overdue = StallTimer::start(OVERDUE, now);
+                awaited.overdue =
+                    StallTimer::start(self.reader.connections.deadlines().quorum, now);
                 awaited.restart(now);
                 self.tail.on_overdue();
             } else if awaited.late_at <= now {
@@ -176,7 +175,7 @@ impl TailDriver {
             partial_at: now,
             asked_at: now,
             late_at: now + self.silence_min(),
-            overdue: StallTimer::start(OVERDUE, now),
+            overdue: StallTimer::start(self.reader.connections.deadlines().quorum, now),
             link_progressed_at: None,
         });
     }
@@ -190,7 +189,7 @@ impl TailDriver {
     pub(super) fn on_busy(&mut self, stripe: usize) {
         if let Some(awaited) = &mut self.awaited
             && awaited.stripe == stripe
-            && awaited.since.elapsed() < OVERDUE
+            && awaited.since.elapsed() < self.reader.connections.deadlines().quorum
         {
             awaited.asked_at = Instant::now();
         }

@@ -1,6 +1,6 @@
 //! The messages of push streams.
 
-use super::{OpenTail, bad};
+use super::{OpenPush, bad};
 use crate::{ENSEMBLE_MAX, LedgerIdentity, Refusal, Stripes};
 
 /// The entries that a push stream asks for.
@@ -14,7 +14,7 @@ pub struct Subscription {
     pub filter: Option<Stripes>,
 }
 
-impl OpenTail {
+impl OpenPush {
     /// Returns a request for some stripes. The caller sets the other fields.
     pub fn of_stripes(stripes: Stripes) -> Self {
         let period = u32::try_from(stripes.period()).expect("a period is at most 64");

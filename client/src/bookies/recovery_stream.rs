@@ -20,7 +20,7 @@ use super::connections::{Connections, no_response, refusal, unreachable};
 
 /// The parameters of a stream.
 #[derive(Clone, Copy)]
-pub(crate) struct ReadStream {
+pub(crate) struct RecoveryStream {
     pub(crate) bookie: BookieId,
     pub(crate) ledger: LedgerIdentity,
     /// Whether each read fences the ledger first.
@@ -60,7 +60,7 @@ impl TransferTime {
 /// returned together: as many as few datagrams hold, or one large entry.
 pub(crate) async fn run(
     connections: Connections,
-    stream: ReadStream,
+    stream: RecoveryStream,
     mut requests: mpsc::Receiver<Vec<EntryId>>,
     responses: mpsc::Sender<Vec<ReadResponse>>,
     transferred_at: TransferTime,
@@ -93,7 +93,7 @@ struct Output<'a> {
 /// error, `outstanding` holds the entries that have none.
 async fn serve(
     connections: &Connections,
-    stream: ReadStream,
+    stream: RecoveryStream,
     requests: &mut mpsc::Receiver<Vec<EntryId>>,
     outstanding: &mut VecDeque<EntryId>,
     Output { responses, transferred_at }: Output<'_>,
@@ -156,7 +156,7 @@ async fn serve(
 /// Requests entries from the bookie, in as many messages as the limit of entries per message requires.
 async fn send(
     sender: &mut FrameSender,
-    stream: ReadStream,
+    stream: RecoveryStream,
     entries: &[EntryId],
 ) -> Result<(), Refusal> {
     for chunk in entries.chunks(READ_ENTRIES_MAX) {
@@ -175,13 +175,13 @@ async fn send(
 /// Each answer removes its entries from `outstanding`, and is added to `received`.
 async fn receive(
     receiver: &mut FrameReceiver,
-    stream: ReadStream,
+    stream: RecoveryStream,
     outstanding: &mut VecDeque<EntryId>,
     received: &mut Vec<ReadResponse>,
 ) -> Result<(), Refusal> {
     let is_open = receiver.receive().await.map_err(unreachable)?;
     if !is_open {
-        return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
+        return Err(Refusal::Unknown("the bookie closed the recovery stream".to_owned()));
     }
 
     // The bookie responds in the order of the requests, so each frame starts at the oldest outstanding entry.
