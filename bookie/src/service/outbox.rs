@@ -9,7 +9,7 @@ use futures::StreamExt;
 use inkfast_protocol::messages::{RUN_COUNT_BYTES, kind};
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender, MinimumRate, SendTurns};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Duration, sleep};
 
 use super::read_memory::{ReadMemory, Reservation};
@@ -18,10 +18,15 @@ use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 
 /// Entries that were read are sent after this time, even if the rest of their batch is not read yet.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(20);
+/// The most short read streams of a connection. Each holds the locations of its entries outside the memory for reads. A
+/// client needs one, and the next before the bookie has noticed the end of that.
+const SHORT_STREAMS_MAX: usize = 2;
 
 /// What the streams of one connection share that read entries.
 pub(super) struct ConnectionReads {
     pub(super) memory: ReadMemory,
+    /// Has a permit for each further short read stream.
+    pub(super) short_streams: Semaphore,
     turns: SendTurns,
 }
 
@@ -45,7 +50,8 @@ pub(super) struct ReadSource<'a> {
 
 impl ConnectionReads {
     pub(super) fn new(memory: ReadMemory) -> Arc<Self> {
-        Arc::new(Self { memory, turns: SendTurns::default() })
+        let short_streams = Semaphore::new(SHORT_STREAMS_MAX);
+        Arc::new(Self { memory, short_streams, turns: SendTurns::default() })
     }
 }
 

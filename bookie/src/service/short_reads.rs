@@ -61,6 +61,9 @@ impl BookieService {
         let Stream { sender, receiver } = stream;
         let slots = &Semaphore::new(ShortRead::OUTSTANDING_MAX);
         let respond = |outbox| async move {
+            let Ok(_permit) = self.reads.short_streams.try_acquire() else {
+                return Ok(Err(bad_request("the connection has too many short read streams")));
+            };
             let (jobs, queued_jobs) = mpsc::unbounded();
             let responder =
                 Responder { service: self, outbox, jobs, known_stores: Mutex::default() };

@@ -147,12 +147,15 @@ impl Outstanding {
         let mut frames = FrameBatch::default();
         let mut next = Some(first);
         while let Some(waiting) = next {
-            #[expect(clippy::cast_possible_truncation, reason = "tags wrap around")]
-            let tag = self.first_tag.wrapping_add(self.by_tag.len() as u32);
-            frames.push_copy(kind::SHORT_READ, &waiting.request.encode(tag));
-            self.count += 1;
-            self.expected_bytes += waiting.expected_bytes;
-            self.by_tag.push_back(Some((waiting, now)));
+            // A read that its caller has dropped would only delay the others.
+            if !waiting.reply.is_closed() {
+                #[expect(clippy::cast_possible_truncation, reason = "tags wrap around")]
+                let tag = self.first_tag.wrapping_add(self.by_tag.len() as u32);
+                frames.push_copy(kind::SHORT_READ, &waiting.request.encode(tag));
+                self.count += 1;
+                self.expected_bytes += waiting.expected_bytes;
+                self.by_tag.push_back(Some((waiting, now)));
+            }
             next = if self.has_room() { others.try_recv().ok() } else { None };
         }
         frames

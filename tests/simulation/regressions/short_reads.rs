@@ -124,6 +124,21 @@ fn short_reads_end_with_the_permission_and_with_the_ledger() {
 }
 
 #[test]
+fn dropped_short_reads_are_not_sent() {
+    simulate("regressions::short_reads::dropped_short_reads_are_not_sent", || {
+        let (mut scenario, [machine]) = Scenario::start(1);
+        let reader = closed_ledger(&mut scenario, machine, Replication::new(1, 1, 1).unwrap());
+        let before = scenario.cluster.bytes_between(1, machine);
+        scenario.finish(scenario.begin(machine, async move {
+            (0..1000).for_each(|_| drop(reader.read(ids(0..ENTRIES))));
+            read(&reader, 0..1).await.unwrap();
+        }));
+        let received = scenario.cluster.bytes_between(1, machine) - before;
+        assert!(received < 20_000, "{received} bytes");
+    });
+}
+
+#[test]
 fn reads_learn_to_avoid_a_slow_disk() {
     simulate("regressions::short_reads::reads_learn_to_avoid_a_slow_disk", || {
         const LATENCY: Duration = Duration::from_millis(80);

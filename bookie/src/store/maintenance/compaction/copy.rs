@@ -30,6 +30,8 @@ const COPIES_MAX: usize = 1024;
 const SPARE_STEP_BYTES: u32 = 256 << 10;
 /// In spare time, each step is followed by a pause that is this many times as long.
 const SPARE_PAUSE_FACTOR: u32 = 7;
+/// The longest such pause. No sparse journal file is freed meanwhile.
+const SPARE_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// How much of the disk a copy may take.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +49,7 @@ impl Pace {
     async fn step<T>(self, work: impl Future<Output = T>) -> T {
         let began = Instant::now();
         let output = work.await;
-        let pause = began.elapsed() * SPARE_PAUSE_FACTOR;
+        let pause = SPARE_PAUSE_MAX.min(began.elapsed() * SPARE_PAUSE_FACTOR);
         // Timers are no finer, and so short a step has not waited for the disk.
         if self == Self::Spare && pause >= Duration::from_millis(1) {
             sleep(pause).await;

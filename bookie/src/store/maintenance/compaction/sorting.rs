@@ -5,7 +5,7 @@
 //! once, and so is a file that has mostly long runs.
 //!
 //! The copies of a pass get journal files of their own, which no later pass takes. What clients append meanwhile is in
-//! these files too, and stays in its order of arrival.
+//! these files too, and stays in its order of arrival. Only if that is the larger part is a file sorted after a restart.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +79,10 @@ impl Sorting {
                 Some(EndedFile::Sorted) => false,
                 None => is_idle,
             };
-            is_old && is_scattered(info) && has_room(info, free) && !history.stuck.contains(file)
+            // A damaged file could not be dropped after its copy.
+            let is_sound =
+                !history.stuck.contains(file) && !store.corruption.lock().contains_key(file);
+            is_old && is_scattered(info) && has_room(info, free) && is_sound
         });
         if due.values().map(live_bytes).sum::<u64>() >= PASS_BYTES_MIN
             && let Some((_, first_output)) = end_file(store).await?
@@ -119,7 +122,7 @@ impl Sorting {
             tokio::select! {
                 copied = copy_live_records(store, file, info, free, Pace::Spare, history) => copied?,
                 // Writers or other programs have taken the space, and sparse files must be freed at once.
-                Ok(_) = free_space.wait_for(|free| free.is_low) => {}
+                Ok(_) = free_space.wait_for(|free| free.room_bytes < live_bytes(&info) / 2) => {}
             }
         }
         Ok(true)
