@@ -179,7 +179,8 @@ impl Check<'_> {
         }
 
         let mut bookies = select(roster, involved);
-        audit::verify(self.client.bookies().connections(), &mut bookies, &replicas).await;
+        let connections = self.client.bookies().connections();
+        audit::verify(connections, &mut bookies, &replicas, audit::CatchUp::NotAwaited).await;
         let own = bookies.get(self.bookie).filter(|own| own.is_available())?;
         Some(own.incomplete.keys().copied().collect())
     }
