@@ -1,8 +1,9 @@
 //! `inkfast start cluster`: all servers in one process.
 
+use std::fs;
 use std::io::{BufRead, Read, stdin};
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::thread;
 
 use futures::future::OptionFuture;
@@ -18,6 +19,9 @@ use crate::http::{Exposure, Hosts, HttpConfig, HttpServer};
 use crate::monitor::Sampling;
 use crate::output::print_line;
 
+/// The file in the cluster's directory that holds the HTTP port, unless `--http` sets it.
+const HTTP_PORT_FILE: &str = "http-port";
+
 #[derive(clap::Args)]
 pub(crate) struct ClusterArgs {
     /// Stores the cluster in this directory, so that it can be restarted. By default, the data is
@@ -31,9 +35,10 @@ pub(crate) struct ClusterArgs {
     /// or the current number]
     #[arg(long, value_name = "N")]
     metastores: Option<usize>,
-    /// The HTTP address for metrics, health checks, cluster status and the web console
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
-    http: String,
+    /// The HTTP address for metrics, health checks, cluster status and the web console [default: a free
+    /// port on 127.0.0.1, which a cluster with --dir keeps]
+    #[arg(long, value_name = "ADDR")]
+    http: Option<String>,
     /// A further host name under which the console and /status are served. Repeat it for each name
     #[arg(long, value_name = "NAME")]
     http_host: Vec<String>,
@@ -69,12 +74,17 @@ impl ClusterArgs {
 
         // The HTTP server starts before the cluster, because it installs the metrics recorder.
         let exposure = Exposure::of_options(http_console, http_records);
-        let http = HttpConfig { address: http, hosts, exposure };
-        let mut http = HttpServer::start(http).await?;
+        let has_default_address = http.is_none();
+        let address = http.unwrap_or_else(|| default_http_address(dir.as_deref()));
+        let mut http = HttpServer::start(HttpConfig { address, hosts, exposure }).await?;
         let mut cluster = tokio::select! {
             started = Cluster::start_with(Options { dir, bookies, metastores }) => started?,
             () = signals.received() => return Ok(()),
         };
+
+        if has_default_address {
+            store_http_port(cluster.dir(), http.address().port());
+        }
 
         // The readiness of the first metastore member stands for that of the whole process.
         let inkfast::Config { metastore, identity, .. } = cluster.config();
@@ -105,6 +115,30 @@ impl ClusterArgs {
         drop(http);
         cluster.stop().await;
         Ok(())
+    }
+}
+
+/// Returns the loopback address with the port of the cluster's last run, so that an open page of the console continues.
+/// If there is none, or another process has taken it, the system picks a port.
+fn default_http_address(dir: Option<&Path>) -> String {
+    let stored = dir.and_then(|dir| fs::read_to_string(dir.join(HTTP_PORT_FILE)).ok());
+    if let Some(port) = stored.and_then(|text| text.trim().parse::<u16>().ok()) {
+        let address = format!("127.0.0.1:{port}");
+        match TcpListener::bind(&address) {
+            Ok(_) => return address,
+            Err(error) => {
+                tracing::warn!(address, %error, "last HTTP port not available, using another")
+            }
+        }
+    }
+    "127.0.0.1:0".to_owned()
+}
+
+/// Stores the HTTP port for the next run. The cluster also works without it.
+fn store_http_port(dir: &Path, port: u16) {
+    let path = dir.join(HTTP_PORT_FILE);
+    if let Err(error) = fs::write(&path, format!("{port}\n")) {
+        tracing::warn!(path = %path.display(), %error, "HTTP port not stored");
     }
 }
 
