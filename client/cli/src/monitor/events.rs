@@ -145,28 +145,38 @@ fn ensemble_changes(previous: &ClusterScan, scan: &ClusterScan) -> Vec<Change> {
     changes
 }
 
-/// Returns a change for each bookie that is new, or has another state than before.
+/// Returns a change for each bookie that has joined, or has another state than before.
 fn bookie_changes(previous: &Health, health: &Health) -> Vec<Change> {
     let state = |bookie: &Bookie| BookieView::new(bookie).state;
     let before: HashMap<_, _> = previous.bookies.iter().map(|it| (it.id, state(it))).collect();
-    let changed = health.bookies.iter().filter(|it| before.get(&it.id) != Some(&state(it)));
-    changed
-        .map(|it| Change::Bookie { id: it.id.to_string(), name: it.name(), state: state(it) })
-        .collect()
+    let mut changes = Vec::new();
+    for bookie in health.bookies.iter() {
+        let has_changed = match before.get(&bookie.id) {
+            Some(earlier) => *earlier != state(bookie),
+            // A new bookie is in the roster before it has registered. That is no outage.
+            None => !bookie.is_down(),
+        };
+        if has_changed {
+            let id = bookie.id.to_string();
+            changes.push(Change::Bookie { id, name: bookie.name(), state: state(bookie) });
+        }
+    }
+    changes
 }
 
-/// Returns a change for each member that is new or has become reachable or unreachable, and one for an election.
+/// Returns a change for each member that has joined or has become reachable or unreachable, and one for an election.
 fn member_changes(previous: &Health, health: &Health) -> Vec<Change> {
     let before = &previous.members;
     let now = &health.members;
     let mut changes = Vec::new();
     for Member { id, address, report, .. } in &now.all {
         // A member is reachable if the check got its report.
-        let is_unchanged = before
-            .all
-            .iter()
-            .any(|earlier| earlier.id == *id && earlier.report.is_ok() == report.is_ok());
-        if !is_unchanged {
+        let has_changed = match before.all.iter().find(|earlier| earlier.id == *id) {
+            Some(earlier) => earlier.report.is_ok() != report.is_ok(),
+            // A new member may still be starting. That is no outage.
+            None => report.is_ok(),
+        };
+        if has_changed {
             changes.push(Change::Member { address: address.clone(), reachable: report.is_ok() });
         }
 
