@@ -53,7 +53,7 @@ fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
         let has_limit = printed.contains(if args == ["list"] { "1B" } else { "about 1 bytes" });
         assert!(printed.contains("billing") && has_limit, "{printed}");
     }
-    let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "records_behind": 250, "owner": "client", "holds_retention": true});
+    let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "records_behind": 250, "missed": 0, "owner": "client", "holds_retention": true});
     assert_eq!(json(&cluster, &["cursors", "orders"]), json!([cursor]));
 
     let trimmed = notes(&cluster, &["trim", "orders", "--before", "200", "--force"]);

@@ -10,6 +10,7 @@ use super::ledgers::{Ledger, Ledgers};
 use super::rates::Rates;
 use crate::health::Health;
 use crate::logs::Logs;
+use crate::writers::Writer;
 
 /// A log's figures. The field names are part of the JSON output. Null means unknown.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -52,6 +53,8 @@ pub struct LogStats {
     pub writer: Option<String>,
     /// Whether the writer has neither closed the log nor lost it.
     pub open: bool,
+    /// Whether the last segment is not closed, but its writer is gone.
+    pub abandoned: bool,
     /// Whether the log is sealed.
     pub sealed: bool,
     /// The segments with a record that has no complete replica on a running bookie.
@@ -77,6 +80,8 @@ pub struct CursorStats {
     pub lag: Option<u64>,
     /// The number of records among these positions.
     pub records_behind: Option<u64>,
+    /// The number of positions that were trimmed before the cursor has passed them.
+    pub missed: u64,
 }
 
 /// Returns the cursors of all logs, with the largest lag first.
@@ -90,6 +95,7 @@ pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
             position: *position,
             lag: positions.as_ref().map(|positions| positions.end.saturating_sub(*position)),
             records_behind: positions.as_ref().map(|positions| positions.records_from(*position)),
+            missed: log.first().saturating_sub(*position),
         }));
     }
 
@@ -154,6 +160,7 @@ pub(super) fn summarize(
             epoch: log.epoch.get(),
             writer: last.map(|last| last.owner().to_owned()),
             open: last.is_some_and(Ledger::is_open),
+            abandoned: health.open.writer(log.last().ledger).is_some_and(Writer::is_gone),
             sealed: log.sealed,
             unavailable_segments: segment_ids()
                 .filter(|id| health.unavailable.unreadable.contains(id))

@@ -21,6 +21,8 @@ struct CursorView {
     lag: Option<u64>,
     /// The number of records among these positions.
     records_behind: Option<u64>,
+    /// The number of positions that were trimmed before the cursor has passed them.
+    missed: u64,
     /// The client that the cursor belongs to. Null until a client has moved it.
     owner: Option<String>,
     /// Whether the cursor keeps records that have expired.
@@ -44,6 +46,7 @@ impl CursorsView {
             position,
             lag: positions.map(|positions| positions.end.saturating_sub(position)),
             records_behind: positions.map(|positions| positions.records_from(position)),
+            missed: metadata.value.first().saturating_sub(position),
             owner: owners.remove(&cursor),
             holds_retention: held_by == Some(&cursor),
             cursor,
@@ -58,12 +61,13 @@ impl fmt::Display for CursorsView {
             [
                 cursor.position.to_string(),
                 figure(cursor.records_behind),
+                cursor.missed.to_string(),
                 cursor.owner.as_deref().unwrap_or("-").to_owned(),
                 if cursor.holds_retention { "yes" } else { "no" }.to_owned(),
                 cursor.cursor.clone(),
             ]
         };
-        let heads = ["POSITION", "LAG", "OWNER", "HOLDS RETENTION", "CURSOR"];
-        f.write_str(&table(heads, 2, &self.0.iter().map(row).collect::<Vec<_>>()))
+        let heads = ["POSITION", "LAG", "MISSED", "OWNER", "HOLDS RETENTION", "CURSOR"];
+        f.write_str(&table(heads, 3, &self.0.iter().map(row).collect::<Vec<_>>()))
     }
 }

@@ -243,9 +243,15 @@ async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
 impl fmt::Display for AllCursorsView<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let row = |it: &&CursorStats| {
-            [it.position.to_string(), figure(it.records_behind), it.log.clone(), it.cursor.clone()]
+            [
+                it.position.to_string(),
+                figure(it.records_behind),
+                it.missed.to_string(),
+                it.log.clone(),
+                it.cursor.clone(),
+            ]
         };
-        let heads = ["POSITION", "LAG", "LOG", "CURSOR"];
-        f.write_str(&table(heads, 2, &self.0.iter().map(row).collect::<Vec<_>>()))
+        let heads = ["POSITION", "LAG", "MISSED", "LOG", "CURSOR"];
+        f.write_str(&table(heads, 3, &self.0.iter().map(row).collect::<Vec<_>>()))
     }
 }
