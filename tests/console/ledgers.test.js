@@ -52,7 +52,7 @@ test('the front page lists the plain ledgers before the logs', async () => {
   page = await open(browser, cluster.url);
   const rows = page.getByRole('region', {name: 'Plain ledgers'}).locator('tbody tr');
   await rows.filter({hasText: 'billing'}).waitFor();
-  assert.deepEqual(await rows.getByRole('link').allInnerTexts(), ['1', '0']);
+  assert.deepEqual(await rows.getByRole('link').allInnerTexts(), ['1', 'billing', '0', 'default']);
   assert.deepEqual((await page.locator('.columns h2').allTextContents()).slice(0, 2), ['Newest plain ledgers', 'Busiest logs']);
   await page.getByRole('link', {name: 'All 3 ledgers'}).click();
   await lists([2, 1, 0]);

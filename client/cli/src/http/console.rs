@@ -9,10 +9,11 @@
 //!   excludes the network, and includes the writes of repairs.
 //! * **Under-replicated** is the payload of the replicas that are unavailable or incomplete. An incomplete one counts
 //!   in full.
-//! * **Leader** is the log's writer: its announcement, or else the name in its certificate. A crashed writer is shown
-//!   until the next takeover.
+//! * **Leader** is the log's writer: its announcement, or else the name in its certificate. A log has none once a scan
+//!   has found its last segment abandoned.
 //! * **Lag** is the number of records from a log's slowest consumer to its end. An archiver is not a consumer. The
 //!   cursors with the same name count as one consumer, whose lag is the sum over its logs.
+//! * **Missed** is the number of positions that were trimmed before a cursor has passed them.
 //! * **Progress** is the share of the work that was done since the daemon first saw a repair, drain or placement
 //!   correction. A rebalance reports its own. The estimate assumes the speed of the last five minutes. A repair or
 //!   drain shows what its ledgers wait for. The repair delay counts from when this daemon noticed the outage.
@@ -26,7 +27,10 @@
 //! * `unavailable`: some records of the log have no complete replica on a running bookie.
 //! * `no failover`: the log could not be taken over now. Its page gives the reason.
 //! * `abandoned`: the ledger is in recovery, or its bookies have stated that no writer is connected.
+//! * `unreadable`: some entries of the ledger have no complete replica on a running bookie.
 //! * `unwritable`: the ledger is open, and a writer would have no ack quorum, even with spare bookies.
+//! * `No connection`: a request has failed, or the daemon has not responded to a probe within 3 s. An open page sends
+//!   one every second.
 //! * `Outdated`: the last sample was healthy, but the next scan of the ledgers is overdue.
 //! * `unresponsive`: a registered bookie did not report its load within 1 s. It is `down` once its registration
 //!   has ended.

@@ -36,6 +36,8 @@ struct Consumer<'a> {
     slowest_log: &'a str,
     /// The sum over the logs. Null if the end of one is unknown.
     records_behind: Option<u64>,
+    /// How many positions were trimmed before the cursors have passed them.
+    missed: u64,
 }
 
 /// Returns a page of the cursors whose names or logs contain the parameter `find`, after skipping `from` of them. The
@@ -97,8 +99,10 @@ fn group<'a>(cursors: &[&'a CursorStats]) -> Vec<Consumer<'a>> {
             logs: 0,
             slowest_log: &stats.log,
             records_behind: Some(0),
+            missed: 0,
         });
         consumer.logs += 1;
+        consumer.missed = consumer.missed.saturating_add(stats.missed);
         consumer.records_behind = match (consumer.records_behind, stats.records_behind) {
             (Some(sum), Some(records)) => Some(sum.saturating_add(records)),
             _ => None,

@@ -17,7 +17,7 @@ use crate::views::log::END_TIMEOUT;
 struct LedgersView<'a> {
     /// How many ledgers match.
     count: usize,
-    /// The newest first.
+    /// The ledger whose id was searched for, and then the newest first.
     ledgers: Vec<LedgerRow<'a>>,
 }
 
@@ -39,6 +39,7 @@ struct LedgerRow<'a> {
     under_replicated: bool,
     misplaced: bool,
     unwritable: bool,
+    unreadable: bool,
 }
 
 #[derive(Serialize)]
@@ -48,10 +49,13 @@ struct LedgerDetails<'a> {
     missing_on: Vec<String>,
     /// Whether a writer would have had no ack quorum at the last check.
     unwritable: bool,
+    /// Whether an entry had no complete replica on a running bookie at the last check.
+    unreadable: bool,
 }
 
-/// Returns a page of the ledgers of the last scan. The parameter `find` filters by a part of the namespace or of the
-/// log's name, and `only` by the state. `from` is the number of ledgers to skip.
+/// Returns a page of the ledgers of the last scan. The parameter `find` filters by the id, or by a part of the
+/// namespace or of the log's name. `namespace` selects one namespace, and `only` one state. `from` is the number of
+/// ledgers to skip.
 pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
     let has_state: fn(&Ledger, &Health) -> bool = match parameters.text("only").unwrap_or_default()
     {
@@ -62,14 +66,18 @@ pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
             |ledger, health| health.open.writer(ledger.id()).is_some_and(Writer::is_gone)
         }
         "unwritable" => |ledger, health| health.unavailable.unwritable.contains(&ledger.id()),
+        "unreadable" => |ledger, health| health.unavailable.unreadable.contains(&ledger.id()),
+        "incomplete" => is_incomplete,
         "under-replicated" => |ledger, health| health.under_replicated.contains(&ledger.id()),
         "misplaced" => |ledger, health| health.misplaced.contains_key(&ledger.id()),
         other => {
-            let states = "plain, open, abandoned, unwritable, under-replicated or misplaced";
+            let states = "plain, open, abandoned, unwritable, unreadable, incomplete, under-replicated or misplaced";
             return Err(invalid("only", other, states));
         }
     };
     let name_part = parameters.text("find").unwrap_or_default().to_owned();
+    let wanted_id: Option<LedgerId> = name_part.trim().parse().ok();
+    let namespace = parameters.text("namespace").map(str::to_owned);
     let offset = parameters.from()?;
     let scan = scan(monitor)?;
     let health = monitor.state().health().cloned().unwrap_or_else(|| scan.health.clone());
@@ -80,17 +88,27 @@ pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
             ledger.namespace().contains(&name_part)
                 || ledger.log().is_some_and(|log| log.contains(&name_part))
         };
+        let is_in_namespace =
+            |ledger: &Ledger| namespace.as_deref().is_none_or(|name| ledger.namespace() == name);
         let matching = || {
-            scan.ledgers
-                .iter()
-                .rev()
-                .filter(|ledger| has_state(ledger, &health) && has_name(ledger))
+            let by_id = wanted_id.and_then(|id| scan.ledgers.get(id));
+            let others = scan.ledgers.iter().rev().filter(|ledger| Some(ledger.id()) != wanted_id);
+            let found = by_id.into_iter().chain(others.filter(|ledger| has_name(ledger)));
+            found.filter(|ledger| has_state(ledger, &health) && is_in_namespace(ledger))
         };
         let page = matching().skip(offset).take(PAGE).map(|ledger| LedgerRow::new(ledger, &health));
         json(&LedgersView { count: matching().count(), ledgers: page.collect() })
     })
     .await
     .map_err(|error| QueryError::Unavailable(error.to_string()))?
+}
+
+/// Returns whether a running bookie is missing entries of a ledger.
+fn is_incomplete(ledger: &Ledger, health: &Health) -> bool {
+    let id = ledger.id();
+    // The first condition spares most ledgers the search through all bookies.
+    health.incomplete.contains_key(&id)
+        && health.bookies.iter().any(|it| !it.is_down() && it.incomplete.contains_key(&id))
 }
 
 /// Describes the ledger in the parameter `id`. The health of its replicas comes from the monitor's last check, if there
@@ -103,10 +121,12 @@ pub(super) async fn ledger(client: &Client, monitor: &Monitor, parameters: &Para
     let view = LedgerView::read(client, &reader, &metadata, END_TIMEOUT).await?;
 
     let health = monitor.state().health().cloned();
+    let unavailable = health.as_ref().map(|health| &health.unavailable);
     json(&LedgerDetails {
         ledger: view,
         missing_on: missing_on(id, health.as_deref()),
-        unwritable: health.is_some_and(|health| health.unavailable.unwritable.contains(&id)),
+        unwritable: unavailable.is_some_and(|it| it.unwritable.contains(&id)),
+        unreadable: unavailable.is_some_and(|it| it.unreadable.contains(&id)),
     })
 }
 
@@ -143,6 +163,7 @@ impl<'a> LedgerRow<'a> {
             under_replicated: health.under_replicated.contains(&id),
             misplaced: health.misplaced.contains_key(&id),
             unwritable: health.unavailable.unwritable.contains(&id),
+            unreadable: health.unavailable.unreadable.contains(&id),
         }
     }
 }

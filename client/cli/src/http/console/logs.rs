@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
 use inkfast_control::cluster_scan::LogStats;
 use inkfast_control::health::Health;
+use inkfast_control::writers::Writer;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -35,6 +36,8 @@ struct LogsView<T> {
 
 #[derive(Serialize)]
 struct LogDetails<'a> {
+    /// Tells the log from a deleted one that had the same name.
+    id: u64,
     log: LogView,
     /// From the last scan. Null if the log is newer.
     stats: Option<&'a LogStats>,
@@ -57,6 +60,8 @@ struct SegmentView<'a> {
     /// The bookies whose replicas were unavailable or incomplete at the last check.
     missing_on: Vec<String>,
     misplaced: bool,
+    /// Whether the writer was gone at the last scan, and the ledger is still not closed.
+    abandoned: bool,
 }
 
 #[derive(Serialize)]
@@ -105,6 +110,8 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
 /// scan, if there is one. The rest is read from the cluster now.
 pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Parameters) -> Json {
     let log = client.log(name(parameters)?);
+    let metadata = client.catalog().log(log.name()).await?;
+    let metadata = metadata.ok_or_else(|| Error::LogNotFound(log.name().to_owned()))?;
     let (view, segments, options) =
         tokio::try_join!(LogView::read(client, &log, END_TIMEOUT), log.segments(), log.options())?;
     let cursors = CursorsView::read(client, &log, view.positions.as_ref(), view.held_by()).await?;
@@ -115,6 +122,7 @@ pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Paramet
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
     let shown = segments[earlier_segments..].iter();
     json(&LogDetails {
+        id: metadata.value.id.get(),
         log: view,
         stats: scan.as_ref().and_then(|scan| scan.log(log.name())),
         options: OptionsView::new(
@@ -162,6 +170,7 @@ pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
 impl<'a> SegmentView<'a> {
     /// Describes a segment. Without a check of the cluster, no replica is reported as missing or misplaced.
     fn new(segment: &'a SegmentInfo, health: Option<&Health>) -> Self {
+        let writer = health.and_then(|health| health.open.writer(segment.ledger));
         Self {
             first: segment.first,
             epoch: segment.epoch,
@@ -169,6 +178,7 @@ impl<'a> SegmentView<'a> {
             ledger: segment.metadata.as_ref().map(LedgerView::new),
             missing_on: missing_on(segment.ledger, health),
             misplaced: health.is_some_and(|health| health.misplaced.contains_key(&segment.ledger)),
+            abandoned: segment.end.is_none() && writer.is_some_and(Writer::is_gone),
         }
     }
 }

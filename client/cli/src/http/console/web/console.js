@@ -1,6 +1,6 @@
 // The read-only web console. Chooses the page for the URL, and refreshes it while it is visible.
 /** @import {Overview, Page, Tone} from './types' */
-import {describe, read} from './api.js';
+import {describe, NotFoundError, probe, read} from './api.js';
 import {bookiePage} from './bookie-page.js';
 import {consumersPage} from './consumers-page.js';
 import {update} from './dom.js';
@@ -15,6 +15,7 @@ import {health, problem, problems} from './problems.js';
 
 const INTERVAL_MIN_MS = 1000;
 const INTERVAL_MAX_MS = 5000;
+const PROBE_INTERVAL_MS = 1000;
 
 const byId = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
 
@@ -24,6 +25,8 @@ let current = null;
 let overview = null;
 /** @type {string | null} Why the last refresh of the page has failed. */
 let pageError = null;
+/** @type {string | null} The parameter `from` of the rows that are shown. */
+let shownFrom = null;
 let refreshing = new AbortController();
 let timer = 0;
 
@@ -48,6 +51,7 @@ function currentPage() {
   if (current?.key === key) return current.page;
   const page = create();
   byId('page').replaceChildren(page.element);
+  byId('page').className = '';
   if (current) {
     byId('page').focus({preventScroll: true});
     scrollTo(0, 0);
@@ -55,6 +59,7 @@ function currentPage() {
   document.title = `${page.title}${DOT}Inkfast`;
   for (const link of document.querySelectorAll('nav a')) link.ariaCurrent = link.id === section ? 'page' : null;
   [current, pageError] = [{key, page}, null];
+  shownFrom = route().get('from');
   return page;
 }
 
@@ -67,8 +72,27 @@ function showHealth(tone, text) {
 /** @param {Overview} known */
 function showStatus(known) {
   showHealth(...health(known));
+  byId('problems').classList.toggle('pinned', pageError !== null);
   update(byId('problems'), pageError !== null && problem('bad', `Cannot show this page: ${pageError}`), ...problems(known));
   update(byId('updated'), known.metastore && `Cluster ${known.metastore.cluster.slice(0, 8)}${DOT}`, `updated ${clock(known.surveyed_at_ms)} UTC`);
+}
+
+/** @param {unknown} error Why the daemon has sent no overview. */
+function showDisconnected(error) {
+  overview = null;
+  showHealth('bad', 'No connection');
+  byId('page').classList.add('stale');
+  byId('problems').classList.add('pinned');
+  update(byId('problems'), problem('bad', `This page is out of date: ${describe(error)}. The page retries automatically.`));
+}
+
+/** Shows the first row of a list after a change of its page. The links that change it are below the last row. */
+function scrollToNewRows() {
+  if (route().get('from') === shownFrom) return;
+  shownFrom = route().get('from');
+  const list = document.querySelector('.card:has(> .pager)');
+  list?.querySelector('.scroll')?.scrollTo(0, 0);
+  if (list && list.getBoundingClientRect().top < 0) list.scrollIntoView();
 }
 
 /**
@@ -79,10 +103,18 @@ async function show(isNavigation, signal) {
   const page = currentPage();
   if (!overview || !isNavigation) overview = await read('overview', {}, signal);
   showStatus(overview);
-  const error = await page.refresh(overview, signal).then(() => null, describe);
-  signal.throwIfAborted();
-  if (error === pageError) return;
-  pageError = error;
+  try {
+    await page.refresh(overview, signal);
+    signal.throwIfAborted();
+    pageError = null;
+    byId('page').className = '';
+    scrollToNewRows();
+  } catch (error) {
+    signal.throwIfAborted();
+    pageError = describe(error);
+    // The page still has the result of its last refresh.
+    byId('page').className = error instanceof NotFoundError ? 'gone' : 'stale';
+  }
   showStatus(overview);
 }
 
@@ -96,15 +128,26 @@ async function refresh(isNavigation) {
     await show(isNavigation, signal);
   } catch (error) {
     if (signal.aborted) return;
-    overview = null;
-    showHealth('bad', 'No connection');
-    update(byId('problems'), problem('bad', `Cannot reach the cluster through this daemon: ${describe(error)}. The page is not up to date, and retries.`));
+    showDisconnected(error);
   }
   const interval = Math.min(Math.max((overview?.survey_interval_ms ?? 0) / 2, INTERVAL_MIN_MS), INTERVAL_MAX_MS);
   // A hidden page sends no requests, so the daemon slows down too.
   if (!document.hidden) timer = setTimeout(() => refresh(false), interval);
 }
 
+/** Notices a hung daemon. A refresh cannot do that in time, because the daemon may be waiting for the cluster. */
+async function watchDaemon() {
+  try {
+    if (overview && !document.hidden) await probe();
+  } catch (error) {
+    showDisconnected(error);
+    // This aborts the running refresh, which would show the last overview again. The new one waits for the daemon.
+    refresh(false);
+  }
+  setTimeout(watchDaemon, PROBE_INTERVAL_MS);
+}
+
 addEventListener('hashchange', () => refresh(true));
 document.addEventListener('visibilitychange', () => document.hidden || refresh(false));
 refresh(false);
+watchDaemon();

@@ -3,25 +3,22 @@
 import {read} from './api.js';
 import {html, update} from './dom.js';
 import {counted, cursorName, isArchiver, whole} from './format.js';
-import {changed, consumerAddress, link, logLink, numberInRoute, route} from './links.js';
-import {card, note, pager, table} from './widgets.js';
+import {consumerAddress, link, logLink, numberInRoute, route} from './links.js';
+import {card, missedTag, note, pager, searchBox, table} from './widgets.js';
 
 /** @typedef {{name: string, count: string, cards: Child[]}} View */
 
 /** @returns {Page} */
 export function consumersPage() {
-  const label = 'Log or cursor contains';
-  const find = html('input', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off'});
-  find.oninput = () => location.replace(changed({find: find.value || null, from: null}));
+  const find = searchBox('Log or cursor contains');
   const [title, lists] = [html('div', {class: 'title'}, html('h1', {}, 'Consumers')), html('div', {class: 'stack'})];
   /** The request whose result is shown. It changes only with a new scan. */
   let shown = '';
   return {
     title: 'Consumers',
-    element: html('div', {class: 'stack'}, title, html('div', {class: 'controls'}, find), lists),
+    element: html('div', {class: 'stack'}, title, html('div', {class: 'controls'}, find.element), lists),
     async refresh({surveyed_at_ms: scannedAt}, signal) {
-      const [text, from] = [route().get('find') ?? '', numberInRoute('from') ?? 0];
-      if (document.activeElement !== find) find.value = text;
+      const [text, from] = [find.refresh(), numberInRoute('from') ?? 0];
       const request = `${scannedAt} ${location.hash}`;
       if (request === shown) return;
       const cursor = route().get('cursor');
@@ -46,7 +43,7 @@ async function allConsumers(find, from, signal) {
 
 /** @type {(noun: string, lagHead: string, groups: Consumer[]) => HTMLElement} */
 const groupTable = (noun, lagHead, groups) => table(`${noun}s`, [
-  {head: noun, kind: 'name', cell: (it) => link(consumerAddress(it.cursor), cursorName(it.cursor))},
+  {head: noun, kind: 'name', cell: (it) => [link(consumerAddress(it.cursor), cursorName(it.cursor)), missedTag(it.missed)]},
   {head: 'Slowest log', kind: 'name', cell: (it) => logLink(it.slowest_log)},
   {head: 'Logs', kind: 'wide number', cell: (it) => whole(it.logs)},
   {head: lagHead, kind: 'number', cell: (it) => whole(it.records_behind)},
@@ -56,7 +53,7 @@ const groupTable = (noun, lagHead, groups) => table(`${noun}s`, [
 async function oneConsumer(cursor, find, from, signal) {
   const {count, cursors} = await read('cursors', {cursor, find, from}, signal);
   const list = count === 0 ? note('No cursor matches.') : table('Cursors', [
-    {head: 'Log', kind: 'name', cell: (it) => logLink(it.log)},
+    {head: 'Log', kind: 'name', cell: (it) => [logLink(it.log), missedTag(it.missed)]},
     {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},
     {head: isArchiver(cursor) ? 'Not archived' : 'Lag', kind: 'number', cell: (it) => whole(it.records_behind)},
   ], cursors);

@@ -4,7 +4,7 @@ import {read} from './api.js';
 import {html, update} from './dom.js';
 import {bytes, dateTime, UNKNOWN, whole} from './format.js';
 import {ledgerTags, quorums} from './ledger-table.js';
-import {logLink} from './links.js';
+import {logLink, namespaceLink} from './links.js';
 import {fragmentCard} from './stripes.js';
 import {card, facts, figures, note, notice, table, tag} from './widgets.js';
 
@@ -46,8 +46,8 @@ export function ledgerPage(id) {
 }
 
 /** @param {LedgerDetails} details */
-function title({ledger, missing_on: missingOn, unwritable}) {
-  const tags = ledgerTags({writer: ledger.writer ?? null, unwritable, under_replicated: missingOn.length > 0, misplaced: ledger.misplaced});
+function title({ledger, missing_on: missingOn, unwritable, unreadable}) {
+  const tags = ledgerTags({writer: ledger.writer ?? null, unwritable, unreadable, under_replicated: missingOn.length > 0, misplaced: ledger.misplaced});
   return html('div', {class: 'title'},
     html('h1', {}, `Ledger ${ledger.ledger}`),
     tag(ledger.state === 'closed' ? 'plain' : 'info', ledger.state),
@@ -120,7 +120,7 @@ function entryFigure({state, last_entry: last, last_confirmed: lastConfirmed, ma
 function metadata(ledger) {
   const rules = [ledger.strict_racks && 'strict racks', ledger.survive_rack_loss && 'survives the loss of a rack', ledger.group && `group ${ledger.group}`];
   return card('Metadata', null, facts([
-    ['Namespace', ledger.namespace],
+    ['Namespace', namespaceLink(ledger.namespace)],
     ['Owner', ledger.owner],
     ['Created', `${dateTime(ledger.created_at_ms)} UTC`],
     ['Placement', rules.filter(Boolean).join(', ') || 'across racks where possible'],

@@ -34,6 +34,8 @@ export const memberAddress = (address) => `#member=${encodeURIComponent(address)
 export const consumerAddress = (cursor) => `#consumers&cursor=${encodeURIComponent(cursor)}`;
 export const ABANDONED_LEDGERS = '#ledgers&only=abandoned';
 export const UNWRITABLE_LEDGERS = '#ledgers&only=unwritable';
+export const UNREADABLE_LEDGERS = '#ledgers&only=unreadable';
+export const INCOMPLETE_LEDGERS = '#ledgers&only=incomplete';
 export const UNDER_REPLICATED_LEDGERS = '#ledgers&only=under-replicated';
 export const MISPLACED_LEDGERS = '#ledgers&only=misplaced';
 
@@ -46,6 +48,8 @@ export const link = (href, text) => html('a', {href}, text);
 export const logLink = (name) => link(logAddress(name), name);
 /** @param {number | string} id */
 export const ledgerLink = (id) => link(`#ledger=${id}`, String(id));
+/** @param {string} name */
+export const namespaceLink = (name) => link(`#ledgers&namespace=${encodeURIComponent(name)}`, name);
 /** @param {Bookie} bookie */
 export const bookieName = (bookie) => bookie.address ?? bookie.id;
 

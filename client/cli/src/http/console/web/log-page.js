@@ -7,7 +7,7 @@ import {replicaTags} from './log-table.js';
 import {recordBrowser} from './records.js';
 import {segmentCard} from './segments.js';
 import {takeoverCard} from './takeovers.js';
-import {bar, card, facts, figures, note, notice, table, tag} from './widgets.js';
+import {bar, card, facts, figures, missedTag, note, notice, table, tag} from './widgets.js';
 
 /**
  * @param {string} name
@@ -35,9 +35,9 @@ export function logPage(name) {
         details.log.error ? note(`The end and the size are unknown: ${details.log.error}`) : null,
         summary(details),
         html('div', {class: 'columns'}, cursors(details), policy(details)),
-        takeoverCard(details.takeovers, overview.now_ms, details.log.open),
+        takeoverCard(details.takeovers, overview.now_ms, writerState(details)),
         segmentCard(details, overview.bookies));
-      await records.refresh(details.log, Boolean(details.stats?.unavailable_segments), signal);
+      await records.refresh(details, signal);
     },
   };
 }
@@ -64,11 +64,19 @@ function gapNote({gaps, gap_at_takeover: isDue, restore}) {
 }
 
 /** @param {LogDetails} details */
-function summary({log, stats}) {
-  const leader = log.open ? log.announcement || log.writer : 'none';
-  const writer = `${log.open ? '' : 'last '}written by ${log.writer}`;
+function writerState({log, segments}) {
+  if (segments.at(-1)?.abandoned) return 'gone';
+  return log.open ? 'leading' : 'closed';
+}
+
+/** @param {LogDetails} details */
+function summary(details) {
+  const {log, stats} = details;
+  const hasLeader = writerState(details) === 'leading';
+  const leader = hasLeader ? log.announcement || log.writer : 'none';
+  const writer = `${hasLeader ? '' : 'last '}written by ${log.writer}`;
   return figures([
-    ['Leader', html('span', {title: leader}, leader), `epoch ${log.epoch}${DOT}${writer}`],
+    ['Leader', leader, `epoch ${log.epoch}${DOT}${writer}`],
     log.next === null ? ['Records', whole(null), `from position ${whole(log.first)}`]
       : ['Records', whole(log.records), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],
     ['Size', bytes(log.bytes), counted(log.segments, 'segment')],
@@ -81,7 +89,8 @@ function cursors({cursors: all, log}) {
   if (all.length === 0) return card('Cursors', null, note('No consumer has stored a position.'));
   const sorted = all.toSorted((one, other) => Number(isArchiver(one.cursor)) - Number(isArchiver(other.cursor)) || one.position - other.position);
   return card('Cursors', 'slowest consumer first', table('Cursors', [
-    {head: 'Cursor', kind: 'name', cell: (it) => [html('span', {title: it.cursor}, cursorName(it.cursor)), it.holds_retention && tag('warn', 'holds retention')]},
+    {head: 'Cursor', kind: 'name', cell: (it) => [html('span', {title: it.cursor}, cursorName(it.cursor)),
+      missedTag(it.missed), it.holds_retention && tag('warn', 'holds retention')]},
     {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
     {head: 'Consumed', kind: 'wide gauge', cell: (it) => log.records !== null && bar(1 - (it.records_behind ?? 0) / log.records)},
     {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},

@@ -40,4 +40,9 @@ export function logTable(logs, sort) {
 }
 
 /** @param {LogStats} log */
-const writer = (log) => (log.sealed ? 'sealed' : `${log.writer ?? UNKNOWN}${log.open ? '' : ' (closed)'}`);
+function writer(log) {
+  if (log.sealed) return 'sealed';
+  const name = log.writer ?? UNKNOWN;
+  if (log.abandoned) return `${name} (gone)`;
+  return log.open ? name : `${name} (closed)`;
+}

@@ -3,25 +3,23 @@
 import {read} from './api.js';
 import {html, update} from './dom.js';
 import {counted, whole} from './format.js';
-import {changed, numberInRoute, route} from './links.js';
+import {numberInRoute, route} from './links.js';
 import {logTable} from './log-table.js';
-import {button, buttonGroup, note, pager} from './widgets.js';
+import {button, buttonGroup, note, pager, searchBox} from './widgets.js';
 
 /** @returns {Page} */
 export function logsPage() {
-  const find = html('input', {type: 'search', placeholder: 'Name contains', 'aria-label': 'Name contains', autocomplete: 'off'});
-  find.oninput = () => location.replace(changed({find: find.value || null, from: null}));
+  const find = searchBox('Name contains');
   const [count, filters, list] = [html('span', {class: 'quiet'}), html('span'), html('div', {class: 'card'})];
   /** The request whose result is shown. It changes only with a new scan. */
   let shown = '';
   return {
     title: 'Logs',
     element: html('div', {class: 'stack'},
-      html('div', {class: 'title'}, html('h1', {}, 'Logs'), count), html('div', {class: 'controls'}, find, filters), list),
+      html('div', {class: 'title'}, html('h1', {}, 'Logs'), count), html('div', {class: 'controls'}, find.element, filters), list),
     async refresh({totals, surveyed_at_ms: scannedAt}, signal) {
-      const [text, only, from] = [route().get('find') ?? '', route().get('only'), numberInRoute('from') ?? 0];
+      const [text, only, from] = [find.refresh(), route().get('only'), numberInRoute('from') ?? 0];
       const sort = route().get('sort') ?? 'name';
-      if (document.activeElement !== find) find.value = text;
       /** @type {(label: string, name: string | null, matches: number | undefined) => HTMLElement} */
       const filter = (label, name, matches) => button(`${label} ${whole(matches)}`, {only: name, from: null}, only === name);
       update(filters, buttonGroup('Filter', filter('All', null, totals?.logs),

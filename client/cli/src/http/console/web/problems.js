@@ -2,12 +2,22 @@
 /** @import {Child, Finding, Overview, Tone} from './types' */
 import {html} from './dom.js';
 import {clock, counted} from './format.js';
-import {bookieAddress, bookieName, ledgerLink, link, logLink, memberAddress, MISPLACED_LEDGERS, UNDER_REPLICATED_LEDGERS} from './links.js';
+import {
+  bookieAddress, bookieName, INCOMPLETE_LEDGERS, ledgerLink, link, logLink, memberAddress, MISPLACED_LEDGERS,
+  UNDER_REPLICATED_LEDGERS, UNREADABLE_LEDGERS,
+} from './links.js';
 
 /** How late a scan may be before its result no longer counts as healthy. */
 const OUTDATED_MS = 10_000;
 /** How much older than the state of the daemons a scan may be before the page gives its time. */
 const OLD_SCAN_MS = 30_000;
+/** The list of the ledgers that a finding counts, by its code. The other findings count under-replicated ledgers. */
+const LEDGER_LISTS = new Map([
+  ['ledger_unreadable', UNREADABLE_LEDGERS],
+  ['replicas_incomplete', INCOMPLETE_LEDGERS],
+  ['placement_violated', MISPLACED_LEDGERS],
+  ['placement_improvable', MISPLACED_LEDGERS],
+]);
 
 /**
  * Sums up the findings. The page adds no judgement of its own.
@@ -68,7 +78,7 @@ const pair = (name, href) => [name, href];
  * @param {Map<string, string>} daemons The pages of daemons, by their names.
  * @returns {Child[]}
  */
-function linked({text, logs}, daemons) {
+function linked({code, text, logs}, daemons) {
   const names = logs.toSorted((one, other) => other.length - one.length).map((it) => it.replace(/[\\^$.*+?()[\]{}|/]/g, '\\$&'));
   const parts = [
     ...(names.length > 0 ? [`(?<=\\blog )(?:${names.join('|')})`] : []),
@@ -87,7 +97,7 @@ function linked({text, logs}, daemons) {
     if (href) return link(href, part);
     if (/^\d+$/.test(part) && before.endsWith('ledger ')) return ledgerLink(part);
     if (/^`.+`$/.test(part)) return html('code', {}, part.slice(1, -1));
-    if (/^\d+ .*ledgers?$/.test(part)) return link(before.endsWith('for ') ? MISPLACED_LEDGERS : UNDER_REPLICATED_LEDGERS, part);
+    if (/^\d+ .*ledgers?$/.test(part)) return link(LEDGER_LISTS.get(code) ?? UNDER_REPLICATED_LEDGERS, part);
     return index <= 1 && !before ? part.charAt(0).toUpperCase() + part.slice(1) : part;
   });
 }

@@ -1,5 +1,5 @@
 // Browses the records of a log, by position or by time.
-/** @import {Log, LogRecord} from './types' */
+/** @import {LogDetails, LogRecord} from './types' */
 import {describe, read} from './api.js';
 import {html, update} from './dom.js';
 import {bytes, DOT, timestamp, whole} from './format.js';
@@ -23,29 +23,32 @@ export function recordBrowser(name) {
   const element = card('Records', null, html('div', {class: 'controls spread'}, buttons, html('span', {class: 'controls'}, ...forms)), list);
   element.hidden = true;
   const isFollowing = () => route().has('follow');
-  /** @type {{selection: string, records: LogRecord[]} | null} */
+  /** @type {{selection: string, version: string, records: LogRecord[]} | null} */
   let shown = null;
 
   /**
-   * @param {Log} known
-   * @param {boolean} isUnavailable Whether a segment has no running bookie.
+   * @param {LogDetails} details
    * @param {AbortSignal} signal
    */
-  async function refresh(known, isUnavailable, signal) {
+  async function refresh({id, log: known, stats}, signal) {
     element.hidden = known.next === null;
     if (known.next === null) return;
     const log = {first: known.first, next: known.next};
     const [at, time] = [numberInRoute('at'), numberInRoute('time')];
     const selection = `${at} ${time}`;
     const hasMoved = shown !== null && shown.selection !== selection;
+    // A full page changes only if its records are deleted: with the log, with their segment, or by a trim.
+    const version = JSON.stringify([id, known.gaps]);
+    const isDeleted = shown !== null && (shown.version !== version || shown.records.some(({position}) => position < log.first));
+    const canGrow = shown !== null && shown.records.length < PAGE && (shown.records.at(-1)?.position ?? -1) + 1 < log.next;
     try {
-      // A full page does not change.
-      if (!shown || hasMoved || isFollowing() || (shown.records.length < PAGE && (shown.records.at(-1)?.position ?? -1) + 1 < log.next)) {
+      if (!shown || hasMoved || isDeleted || canGrow || isFollowing()) {
         const from = Math.max(log.first, at ?? log.next - PAGE);
-        shown = {selection, records: await read('records', {name, from, time_ms: time, limit: PAGE}, signal)};
+        shown = {selection, version, records: await read('records', {name, from, time_ms: time, limit: PAGE}, signal)};
       }
     } catch (error) {
       signal.throwIfAborted();
+      const isUnavailable = Boolean(stats?.unavailable_segments);
       update(buttons, ...navigation(log, []));
       update(list, note(`Records are not shown: ${describe(error)}`), isUnavailable && note('All bookies of a segment are down. Restart one of them.'));
       return;

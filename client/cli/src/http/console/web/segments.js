@@ -26,9 +26,10 @@ export function segmentCard({log, segments, earlier_segments: earlier}, bookies)
 }
 
 /** @param {Segment} segment */
-function stateOf({ledger, missing_on: missingOn, misplaced}) {
+function stateOf({ledger, missing_on: missingOn, misplaced, abandoned}) {
   if (!ledger) return ['bad', 'lost'];
   if (missingOn.length > 0) return ['bad', 'under-replicated'];
+  if (abandoned) return ['warn', 'abandoned'];
   if (misplaced) return ['warn', 'misplaced'];
   return ledger.state === 'closed' ? ['plain', bytes(ledger.length_bytes)] : ['good', ledger.state];
 }

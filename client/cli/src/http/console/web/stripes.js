@@ -3,7 +3,7 @@
 import {html} from './dom.js';
 import {counted, DOT, whole} from './format.js';
 import {bookieLink, bookieName, numberInRoute} from './links.js';
-import {button, buttonGroup, card, note, tag} from './widgets.js';
+import {button, buttonGroup, card, note, tag, withTooltip} from './widgets.js';
 
 /** How many entries of a fragment are drawn. A larger ensemble gets one for each bookie, so that its whole pattern shows. */
 const ENTRIES_DRAWN = 15;
@@ -209,8 +209,8 @@ function bookieHead({id, replaced, fault}, bookies) {
   const predecessor = bookies.find((it) => it.id === replaced);
   return html('th', {scope: 'row'},
     html('div', {},
-      html('span', {class: 'bookie'}, bookieLink(bookies, id)),
+      withTooltip(html('span', {class: 'bookie'}, bookieLink(bookies, id))),
       rack !== null && html('span', {class: 'wide quiet'}, rack),
       fault !== null && tag(fault === 'down' ? 'bad' : 'warn', fault)),
-    replaced !== null && html('small', {}, `replaces ${predecessor ? bookieName(predecessor) : replaced}`));
+    replaced !== null && withTooltip(html('small', {}, `replaces ${predecessor ? bookieName(predecessor) : replaced}`)));
 }

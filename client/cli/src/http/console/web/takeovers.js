@@ -11,9 +11,9 @@ const SHOWN_MAX = 50;
 /**
  * @param {Takeover[]} all The oldest first.
  * @param {number} now
- * @param {boolean} isOpen Whether the last writer still has the log.
+ * @param {'leading' | 'closed' | 'gone'} lastWriter
  */
-export function takeoverCard(all, now, isOpen) {
+export function takeoverCard(all, now, lastWriter) {
   const terms = all.map((it, index) => ({
     ...it,
     lasted: Math.max(0, (all[index + 1]?.time_ms ?? now) - it.time_ms),
@@ -28,7 +28,7 @@ export function takeoverCard(all, now, isOpen) {
       {head: 'Epoch', cell: (it) => String(it.epoch)},
       {head: 'Time (UTC)', cell: began},
       {head: 'Client', kind: 'wide name', cell: (it) => it.writer ?? UNKNOWN},
-      {head: 'Until the next', kind: 'wide number', cell: (it) => (it === terms.at(-1) && !isOpen ? 'closed' : duration(it.lasted))},
+      {head: 'Until the next', kind: 'wide number', cell: (it) => (it === terms.at(-1) && lastWriter !== 'leading' ? lastWriter : duration(it.lasted))},
       {head: 'From position', kind: 'number', cell: (it) =>
         html('a', {href: changed({at: it.position, time: null, follow: null})}, whole(it.position))},
     ], terms.toReversed())));

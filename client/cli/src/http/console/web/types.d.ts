@@ -22,6 +22,7 @@ export interface Overview {
 }
 
 export interface Finding {
+  code: string;
   severity: 'unhealthy' | 'warning';
   text: string;
   logs: string[];
@@ -152,6 +153,7 @@ export interface LogStats {
   unarchived_records: number | null;
   writer: string | null;
   open: boolean;
+  abandoned: boolean;
   sealed: boolean;
   unavailable_segments: number;
   under_replicated_segments: number;
@@ -164,6 +166,7 @@ export interface Consumer {
   logs: number;
   slowest_log: string;
   records_behind: number | null;
+  missed: number;
 }
 
 export interface Log {
@@ -225,6 +228,7 @@ export interface LedgerDetails {
   ledger: ShownLedger;
   missing_on: string[];
   unwritable: boolean;
+  unreadable: boolean;
 }
 
 export interface LedgerRow {
@@ -242,6 +246,7 @@ export interface LedgerRow {
   under_replicated: boolean;
   misplaced: boolean;
   unwritable: boolean;
+  unreadable: boolean;
 }
 
 export interface Segment {
@@ -251,6 +256,7 @@ export interface Segment {
   ledger: Ledger | null;
   missing_on: string[];
   misplaced: boolean;
+  abandoned: boolean;
 }
 
 export interface Takeover {
@@ -262,10 +268,11 @@ export interface Takeover {
 }
 
 export interface LogDetails {
+  id: number;
   log: Log;
   stats: LogStats | null;
   options: Replication & {last_segment_survives_rack_loss: boolean; segment_bytes: number; segment_age_ms: number};
-  cursors: {cursor: string; position: number; records_behind: number | null; owner: string | null; holds_retention: boolean}[];
+  cursors: {cursor: string; position: number; records_behind: number | null; missed: number; owner: string | null; holds_retention: boolean}[];
   takeovers: Takeover[];
   earlier_segments: number;
   segments: Segment[];
@@ -288,7 +295,7 @@ export interface Endpoints {
   ledgers: {count: number; ledgers: LedgerRow[]};
   ledger: LedgerDetails;
   'log-stats': {count: number; logs: LogStats[]};
-  cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null}[]};
+  cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null; missed: number}[]};
   consumers: {count: number; consumers: Consumer[]; archivers: Consumer[]};
   log: LogDetails;
   records: LogRecord[];

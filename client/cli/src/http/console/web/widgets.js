@@ -1,8 +1,8 @@
 // The parts that several pages have.
 /** @import {Child, Tone} from './types' */
 import {html} from './dom.js';
-import {bytes, percent, UNKNOWN, whole} from './format.js';
-import {changed} from './links.js';
+import {bytes, counted, percent, UNKNOWN, whole} from './format.js';
+import {changed, route} from './links.js';
 
 /** How many rows the daemon returns. */
 const PAGE = 50;
@@ -12,6 +12,18 @@ const PAGE = 50;
  * @param {string} text
  */
 export const tag = (tone, text) => html('span', {class: `tag ${tone}`}, text);
+
+/** @param {number} records How many were trimmed before a cursor has passed them. */
+export const missedTag = (records) => records > 0 && tag('bad', `missed ${counted(records, 'record')}`);
+
+/**
+ * Repeats the text of an element in its tooltip. Use it wherever the style sheet may cut text off.
+ * @param {HTMLElement} element
+ */
+export function withTooltip(element) {
+  if (element.textContent) element.title = element.textContent;
+  return element;
+}
 
 /** @param {Child[]} children */
 export const note = (...children) => html('p', {class: 'note'}, ...children);
@@ -58,7 +70,8 @@ export function diskUsage({capacity_bytes: capacity, free_bytes: free}) {
  * @param {[string, Child, Child][]} all
  */
 export const figures = (all) => html('dl', {class: 'figures'}, ...all.map(([label, value, detail]) =>
-  html('div', {class: 'card'}, html('dt', {}, label), html('dd', {class: 'value'}, value), html('dd', {class: 'quiet'}, detail))));
+  html('div', {class: 'card'}, html('dt', {}, label),
+    withTooltip(html('dd', {class: 'value'}, value)), withTooltip(html('dd', {class: 'quiet'}, detail)))));
 
 /** @param {[string, Child][]} all */
 export const facts = (all) =>
@@ -69,7 +82,8 @@ export const facts = (all) =>
  * @typedef {object} Column
  * @property {Child} head
  * @property {(row: Row) => Child | Child[]} cell
- * @property {string} [kind] Classes: `number`, `name` for text of any length, `wide` to omit it on a phone.
+ * @property {string} [kind] Classes: `number`, `name` for text of any length, `clipped` to cut long text off, `wide` to
+ *   omit it on a phone.
  * @property {'ascending' | 'descending' | null} [sorted]
  */
 
@@ -82,10 +96,30 @@ export const facts = (all) =>
 export function table(label, columns, rows) {
   const heads = columns.map(({head, kind = null, sorted = null}) =>
     html('th', {scope: 'col', class: kind, 'aria-sort': sorted}, head));
-  const body = rows.map((row) =>
-    html('tr', {}, ...columns.map(({cell, kind = null}) => html('td', {class: kind}, ...[cell(row)].flat()))));
+  const body = rows.map((row) => html('tr', {}, ...columns.map(({cell, kind = null}) => {
+    const element = html('td', {class: kind}, ...[cell(row)].flat());
+    return kind?.includes('clipped') ? withTooltip(element) : element;
+  })));
   return html('div', {class: 'scroll', tabindex: 0, role: 'region', 'aria-label': label},
     html('table', {}, html('thead', {}, html('tr', {}, ...heads)), html('tbody', {}, ...body)));
+}
+
+/**
+ * Returns the input of the parameter `find`.
+ * @param {string} label
+ */
+export function searchBox(label) {
+  const element = html('input', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off'});
+  element.oninput = () => location.replace(changed({find: element.value || null, from: null}));
+  return {
+    element,
+    /** Shows the text in the URL, and returns it. Typing changes the URL at once, so no input is lost. */
+    refresh() {
+      const text = route().get('find') ?? '';
+      if (element.value !== text) element.value = text;
+      return text;
+    },
+  };
 }
 
 /**
