@@ -25,6 +25,8 @@ export async function startCluster(...args) {
     if (url && config) break;
   }
   assert(url && config, `inkfast ${args.join(' ')} has printed no address`);
+  const awaitingResponse = [];
+  createInterface({input: child.stdout}).on('line', (line) => /^(ok|error)\b/.test(line) && awaitingResponse.shift()(line));
   child.stdout.resume();
   return {
     url,
@@ -34,8 +36,13 @@ export async function startCluster(...args) {
       execFileSync(COMMAND, ['--config', config, ...command], {input, encoding: 'utf8', stdio: 'pipe', timeout: TIMEOUT_MS}),
     /** Starts a command against the cluster, with a pipe as its input. */
     start: (command) => spawn(COMMAND, ['--config', config, ...command], {stdio: ['pipe', 'ignore', 'ignore']}),
-    /** Sends a line to a cluster that has the option `--controlled`. */
-    control: (line) => child.stdin.write(`${line}\n`),
+    /** Sends a line to a cluster that has the option `--controlled`, and returns its response. */
+    control: (line) => new Promise((resolve) => {
+      awaitingResponse.push(resolve);
+      child.stdin.write(`${line}\n`);
+    }),
+    freeze: () => child.kill('SIGSTOP'),
+    thaw: () => child.kill('SIGCONT'),
     /** Interrupts the process, and returns its exit status. */
     stop: async () => {
       child.kill('SIGINT');
@@ -43,6 +50,13 @@ export async function startCluster(...args) {
     },
   };
 }
+
+/** Returns the input for `count` entries or records. */
+export const lines = (count, line) => Array.from({length: count}, (_, index) => `${line(index)}\n`).join('');
+
+/** Waits until the elements have these texts, in this order. */
+export const showsTexts = (page, selector, texts) => page.waitForFunction(([all, wanted]) =>
+  JSON.stringify([...document.querySelectorAll(all)].map((it) => it.textContent)) === JSON.stringify(wanted), [selector, texts]);
 
 export const startBrowser = () =>
   chromium.launch({executablePath: execFileSync('sh', ['-c', 'command -v chromium'], {encoding: 'utf8'}).trim(), handleSIGTERM: false});

@@ -3,10 +3,9 @@ import assert from 'node:assert/strict';
 import {dirname, join} from 'node:path';
 import {after, afterEach, before, test} from 'node:test';
 
-import {open, startBrowser, startCluster} from './harness.js';
+import {lines, open, showsTexts, startBrowser, startCluster} from './harness.js';
 
 const HOSTILE = '<img src=x onerror=alert(1)> & #a=b+c';
-const lines = (count, line) => Array.from({length: count}, (_, index) => `${line(index)}\n`).join('');
 
 let cluster, browser, page;
 
@@ -31,9 +30,7 @@ afterEach(async () => {
 });
 after(() => Promise.all([browser?.close(), cluster?.stop()]));
 
-/** Waits until the elements have these texts, in this order. */
-const shows = (selector, texts) => page.waitForFunction(([all, wanted]) =>
-  JSON.stringify([...document.querySelectorAll(all)].map((it) => it.textContent)) === JSON.stringify(wanted), [selector, texts]);
+const shows = (selector, texts) => showsTexts(page, selector, texts);
 const firstRecord = (position) => shows('.records li:first-child strong', [String(position)]);
 
 test('logs are sorted and found by keyboard, and a refresh keeps the focus', async () => {
