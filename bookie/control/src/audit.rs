@@ -33,9 +33,6 @@ const ASKED_MARKS_MAX: usize = 16_384;
 const REQUEST_SPANS_MAX: usize = 256;
 /// How long a replica may lag. Entries that are in flight, and small gaps, arrive within this time.
 const LAG_MAX: Duration = Duration::from_millis(1500);
-/// How long a bookie may take to fetch the entries that a writer has not sent it before leaving. It waits up to 3 s for
-/// the writer to return, and up to 3 s for its next round of checks.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(8);
 /// How long bookies may take to compare large replicas.
 const COMPARISON_TIME_MAX: Duration = Duration::from_secs(10);
 /// The backoff before lagging replicas are checked again.
@@ -44,13 +41,6 @@ const RECHECK_BACKOFF: Backoff = Backoff::from_millis(20, 400);
 /// What a bookie reports among its faults if the metastore responds too late. Released bookies send this very text.
 pub const HISTORY_TIMED_OUT: &str =
     "cannot compare the metastore with the mirror: it has timed out";
-
-/// Whether an audit waits for bookies to fetch the entries that a writer has not sent them before leaving.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CatchUp {
-    Awaited,
-    NotAwaited,
-}
 
 /// The check of some replicas.
 struct Audit<'a> {
@@ -137,9 +127,7 @@ pub async fn confirmed_ends(
 ) -> BTreeMap<LedgerId, EntryId> {
     let replicas = ledgers.iter().map(|ledger| (ledger, ledger.bookies())).collect();
     let bookies = ledgers.iter().flat_map(LedgerMetadata::bookies).collect();
-    // A bookie calls this before it catches up, so it must not wait for its own catch-up.
-    let is_awaited = |_, _| false;
-    let audit = Audit::run(client.bookies().connections(), &bookies, replicas, is_awaited).await;
+    let audit = Audit::run(client.bookies().connections(), &bookies, replicas).await;
     audit.ledgers.into_iter().map(|(ledger, audited)| (ledger, audited.end)).collect()
 }
 
@@ -179,11 +167,11 @@ pub(crate) async fn run(
             }
         }
         if unverified.len() >= BATCH_LEDGERS {
-            findings.add_batch(verify(connections, bookies, &unverified, CatchUp::Awaited).await);
+            findings.add_batch(verify(connections, bookies, &unverified).await);
             unverified.clear();
         }
     }
-    findings.add_batch(verify(connections, bookies, &unverified, CatchUp::Awaited).await);
+    findings.add_batch(verify(connections, bookies, &unverified).await);
     findings.unreadable.finish(bookies);
     bookies.end_audit();
     Ok(findings)
@@ -193,7 +181,7 @@ pub(crate) async fn run(
 pub(crate) async fn without_ledgers(client: &Client, bookies: &mut Bookies) {
     let connections = client.bookies().connections();
     join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
-    verify(connections, bookies, &[], CatchUp::NotAwaited).await;
+    verify(connections, bookies, &[]).await;
 }
 
 /// Returns the bookies that have to be asked about their replicas of a ledger.
@@ -251,17 +239,11 @@ pub(crate) async fn verify(
     connections: &Connections,
     bookies: &mut Bookies,
     unverified: &[(LedgerMetadata, BTreeSet<BookieId>)],
-    catch_up: CatchUp,
 ) -> Findings {
     let running =
         bookies.iter().filter(|bookie| !bookie.is_down()).map(|bookie| bookie.id).collect();
     let replicas = unverified.iter().map(|(ledger, to_ask)| (ledger, to_ask.clone())).collect();
-    // A replica has a mark after a failure, or if it lacks many entries. Its catch-up may then take any time.
-    let is_awaited = |id, ledger| {
-        let is_marked = bookies.get(id).is_some_and(|it| it.incomplete.contains_key(&ledger));
-        catch_up == CatchUp::Awaited && !is_marked
-    };
-    let mut audit = Audit::run(connections, &running, replicas, is_awaited).await;
+    let mut audit = Audit::run(connections, &running, replicas).await;
 
     let mut findings = Findings::default();
     let roster = bookies.roster();
@@ -354,12 +336,11 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
 impl<'a> Audit<'a> {
     /// Sends a request to each of `bookies`, and checks the given replicas of ledgers on them. Bookies that fail or lag
     /// are asked again until the time limit. The replicas that are still `pending` in the result are not known to be
-    /// complete. `is_awaited` selects the replicas whose catch-up extends the limit.
+    /// complete.
     async fn run(
         connections: &'a Connections,
         bookies: &BTreeSet<BookieId>,
         replicas: Vec<(&'a LedgerMetadata, BTreeSet<BookieId>)>,
-        is_awaited: impl Fn(BookieId, LedgerId) -> bool,
     ) -> Self {
         let ledgers = replicas.into_iter().map(|(metadata, pending)| {
             let audited = AuditedLedger {
@@ -385,13 +366,7 @@ impl<'a> Audit<'a> {
             to_ask = bookies.intersection(&audit.unsettled()).copied().collect();
 
             // A bookie that is still comparing a large replica has found nothing missing, so it gets more time.
-            let time_limit = if audit.is_comparing() {
-                COMPARISON_TIME_MAX
-            } else if audit.is_catching_up(&is_awaited) {
-                CATCH_UP_TIME_MAX
-            } else {
-                LAG_MAX
-            };
+            let time_limit = if audit.is_comparing() { COMPARISON_TIME_MAX } else { LAG_MAX };
             if began.elapsed() >= time_limit {
                 if !is_first_round {
                     return audit;
@@ -494,23 +469,6 @@ impl<'a> Audit<'a> {
         let failed = self.bookies.iter().filter(|(_, it)| matches!(it, Response::Failed(_)));
         let pending = self.ledgers.values().flat_map(|audited| &audited.pending);
         failed.map(|(bookie, _)| bookie).chain(pending).copied().collect()
-    }
-
-    /// Returns whether a bookie is about to fetch the missing entries of an awaited replica.
-    ///
-    /// Suppose that a writer has its only entry confirmed by two of three bookies, closes the ledger, and exits before it
-    /// has reached the third. Nothing has failed, and the third bookie fetches the entry in its next round of checks.
-    fn is_catching_up(&self, is_awaited: &impl Fn(BookieId, LedgerId) -> bool) -> bool {
-        for (ledger, audited) in &self.ledgers {
-            for bookie in audited.pending.difference(&audited.in_limbo) {
-                let report = audited.writer_reports.get(bookie);
-                let has_no_writer = matches!(report, Some(Report::NotConnected { .. }));
-                if has_no_writer && is_awaited(*bookie, *ledger) {
-                    return true;
-                }
-            }
-        }
-        false
     }
 
     /// Returns whether a bookie is still comparing a replica: its time ran out before it found a missing entry.

@@ -7,8 +7,7 @@
 //!
 //! A replica counts as complete only on evidence. A bookie compares each closed ledger with its index, and records the
 //! result in the metastore. For all other replicas, the evaluation queries the bookies, and gives them 1.5 s to catch
-//! up, or 8 s if the writer has left and nothing has failed. It therefore reads the metadata of all ledgers, and must be
-//! able to reach all bookies.
+//! up. It therefore reads the metadata of all ledgers, and must be able to reach all bookies.
 //!
 //! A monitor of a large cluster cannot repeat that scan often. In between, it makes a *recheck*, which asks all daemons
 //! again, and judges them by the ledgers and logs of the last scan. A recheck is no evidence that replicas are complete,

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use inkfast::{Client, Error};
 use inkfast_control::cluster_scan::{ClusterScan, MetadataScan};
-use inkfast_control::health::{Health, Members};
+use inkfast_control::health::{Code, Health, Members, Severity};
 use inkfast_control::pacer;
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
@@ -46,6 +46,9 @@ const RECHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_SCAN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a bookie may take to fetch the entries that a writer has not sent it before leaving. It waits up to 3 s for
+/// the writer to return, and up to 3 s for its next round of checks.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(7);
 
 pub(crate) struct Monitor {
     timer: RoundTimer,
@@ -157,6 +160,7 @@ impl Monitor {
                     .lock()
                     .on_scan_ended(scanned.as_ref().ok().map(ClusterScan::scanned_keys));
                 match scanned {
+                    Ok(scan) if self.is_premature(&scan.health) => {}
                     Ok(scan) => self.state().on_scan(began, scan),
                     Err(error) => self.on_failure(store, began, error.to_string()).await,
                 }
@@ -170,6 +174,19 @@ impl Monitor {
                 self.state().on_idle();
             }
         }
+    }
+
+    /// Returns whether a scan has only caught a bookie of a healthy cluster in an ordinary catch-up, and another scan
+    /// follows soon. The console then keeps the previous one.
+    fn is_premature(&self, health: &Health) -> bool {
+        let mut problems = health.findings.iter().filter(|it| it.severity == Severity::Unhealthy);
+        let was_just_healthy =
+            |shown: &Checked| shown.health.is_healthy() && shown.at.elapsed() < CATCH_UP_TIME_MAX;
+        let scans_each_round = self.schedule.lock().interval().is_none();
+        scans_each_round
+            && !health.is_healthy()
+            && problems.all(|problem| problem.code == Code::ReplicasIncomplete)
+            && self.state().checked.as_ref().is_some_and(was_just_healthy)
     }
 
     /// A scan has no deadline, because its work grows with the cluster. Each of its requests has one.

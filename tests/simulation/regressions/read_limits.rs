@@ -118,6 +118,31 @@ fn a_tail_reports_a_confirmed_entry_that_no_bookie_sends() {
 }
 
 #[test]
+fn a_tail_reports_a_hanging_disk_after_a_short_deadline() {
+    simulate(
+        "regressions::read_limits::a_tail_reports_a_hanging_disk_after_a_short_deadline",
+        || {
+            let (mut scenario, [machine]) = Scenario::start(1);
+            let ledger = scenario.create_ledger(machine, Replication::new(1, 1, 1).unwrap());
+            scenario.append(ledger, 1).unwrap();
+            scenario.recover(machine, ledger);
+            scenario.restart_bookies();
+            scenario.cluster.machine(BOOKIE).disks.set_read_latency(Duration::from_secs(1000));
+
+            let mut config = scenario.cluster.client_config(machine);
+            config.deadlines.quorum = Duration::from_secs(2);
+            let since = elapsed();
+            let first = scenario.finish(scenario.begin(machine, async move {
+                let client = Client::connect(config).await.unwrap();
+                client.open_ledger(ledger).await.unwrap().tail(EntryId::FIRST).next().await.unwrap()
+            }));
+            assert!(matches!(first, Err(Error::Unreadable { .. })), "{:?}", first.err());
+            assert!(elapsed() - since < Duration::from_secs(15), "{:?}", elapsed() - since);
+        },
+    );
+}
+
+#[test]
 fn a_recovery_outlasts_a_disk_that_is_slower_than_the_read_deadline() {
     let test = "regressions::read_limits::a_recovery_outlasts_a_disk_that_is_slower_than_the_read_deadline";
     simulate(test, || {

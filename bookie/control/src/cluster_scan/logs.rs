@@ -80,8 +80,8 @@ pub struct CursorStats {
     pub lag: Option<u64>,
     /// The number of records among these positions.
     pub records_behind: Option<u64>,
-    /// The number of positions that were trimmed before the cursor has passed them.
-    pub missed: u64,
+    /// The number of records that were trimmed before the cursor has passed them. Null if a gap was among them.
+    pub missed: Option<u64>,
 }
 
 /// Returns the cursors of all logs, with the largest lag first.
@@ -95,7 +95,7 @@ pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
             position: *position,
             lag: positions.as_ref().map(|positions| positions.end.saturating_sub(*position)),
             records_behind: positions.as_ref().map(|positions| positions.records_from(*position)),
-            missed: log.first().saturating_sub(*position),
+            missed: log.trimmed_records_from(*position),
         }));
     }
 

@@ -13,7 +13,8 @@
 //!   has found its last segment abandoned.
 //! * **Lag** is the number of records from a log's slowest consumer to its end. An archiver is not a consumer. The
 //!   cursors with the same name count as one consumer, whose lag is the sum over its logs.
-//! * **Missed** is the number of positions that were trimmed before a cursor has passed them.
+//! * **Missed** is the number of records that were trimmed before a cursor has passed them. It is unknown if a gap was
+//!   trimmed with them.
 //! * **Progress** is the share of the work that was done since the daemon first saw a repair, drain or placement
 //!   correction. A rebalance reports its own. The estimate assumes the speed of the last five minutes. A repair or
 //!   drain shows what its ledgers wait for. The repair delay counts from when this daemon noticed the outage.

@@ -21,8 +21,8 @@ struct CursorView {
     lag: Option<u64>,
     /// The number of records among these positions.
     records_behind: Option<u64>,
-    /// The number of positions that were trimmed before the cursor has passed them.
-    missed: u64,
+    /// The number of records that were trimmed before the cursor has passed them. Null if a gap was among them.
+    missed: Option<u64>,
     /// The client that the cursor belongs to. Null until a client has moved it.
     owner: Option<String>,
     /// Whether the cursor keeps records that have expired.
@@ -46,7 +46,7 @@ impl CursorsView {
             position,
             lag: positions.map(|positions| positions.end.saturating_sub(position)),
             records_behind: positions.map(|positions| positions.records_from(position)),
-            missed: metadata.value.first().saturating_sub(position),
+            missed: metadata.value.trimmed_records_from(position),
             owner: owners.remove(&cursor),
             holds_retention: held_by == Some(&cursor),
             cursor,
@@ -61,7 +61,7 @@ impl fmt::Display for CursorsView {
             [
                 cursor.position.to_string(),
                 figure(cursor.records_behind),
-                cursor.missed.to_string(),
+                figure(cursor.missed),
                 cursor.owner.as_deref().unwrap_or("-").to_owned(),
                 if cursor.holds_retention { "yes" } else { "no" }.to_owned(),
                 cursor.cursor.clone(),

@@ -109,6 +109,11 @@ impl LogMetadata {
         self.segments[0].first
     }
 
+    /// Returns how many records from a position on have been trimmed. That is unknown if a gap may be among them.
+    pub fn trimmed_records_from(&self, position: u64) -> Option<u64> {
+        Some(self.first().saturating_sub(position)).filter(|positions| *positions < super::GAP)
+    }
+
     /// Returns the last segment.
     pub fn last(&self) -> &Segment {
         &self.segments[self.segments.len() - 1]

@@ -5,7 +5,7 @@ use tokio::time::Duration;
 
 /// The longest time that a late bookie gets before another one is tried. The time begins with the
 /// read deadline and doubles: under load, or over a slow link, another bookie would be late too.
-const LATENESS_MAX: Duration = Duration::from_secs(8);
+pub(super) const LATENESS_MAX: Duration = Duration::from_secs(8);
 
 /// How much the bookie that serves a stripe may push, and how long its next entry may take.
 pub(super) struct StripeFlow {

@@ -179,8 +179,7 @@ impl Check<'_> {
         }
 
         let mut bookies = select(roster, involved);
-        let connections = self.client.bookies().connections();
-        audit::verify(connections, &mut bookies, &replicas, audit::CatchUp::NotAwaited).await;
+        audit::verify(self.client.bookies().connections(), &mut bookies, &replicas).await;
         let own = bookies.get(self.bookie).filter(|own| own.is_available())?;
         Some(own.incomplete.keys().copied().collect())
     }

@@ -246,7 +246,7 @@ impl fmt::Display for AllCursorsView<'_> {
             [
                 it.position.to_string(),
                 figure(it.records_behind),
-                it.missed.to_string(),
+                figure(it.missed),
                 it.log.clone(),
                 it.cursor.clone(),
             ]

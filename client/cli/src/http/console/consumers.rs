@@ -36,8 +36,8 @@ struct Consumer<'a> {
     slowest_log: &'a str,
     /// The sum over the logs. Null if the end of one is unknown.
     records_behind: Option<u64>,
-    /// How many positions were trimmed before the cursors have passed them.
-    missed: u64,
+    /// How many records were trimmed before the cursors have passed them. Null if that is unknown for one.
+    missed: Option<u64>,
 }
 
 /// Returns a page of the cursors whose names or logs contain the parameter `find`, after skipping `from` of them. The
@@ -99,14 +99,12 @@ fn group<'a>(cursors: &[&'a CursorStats]) -> Vec<Consumer<'a>> {
             logs: 0,
             slowest_log: &stats.log,
             records_behind: Some(0),
-            missed: 0,
+            missed: Some(0),
         });
         consumer.logs += 1;
-        consumer.missed = consumer.missed.saturating_add(stats.missed);
-        consumer.records_behind = match (consumer.records_behind, stats.records_behind) {
-            (Some(sum), Some(records)) => Some(sum.saturating_add(records)),
-            _ => None,
-        };
+        let add = |sum: Option<u64>, records: Option<u64>| Some(sum?.saturating_add(records?));
+        consumer.missed = add(consumer.missed, stats.missed);
+        consumer.records_behind = add(consumer.records_behind, stats.records_behind);
     }
 
     let mut consumers: Vec<_> = by_name.into_values().collect();

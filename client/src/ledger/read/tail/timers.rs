@@ -12,6 +12,7 @@ use tokio::time::{Duration, Instant};
 use super::{Response, TailDriver};
 use crate::bookies::HEDGING_DELAY;
 use crate::bookies::push_stream::notice_interval_ms;
+use crate::ledger::read::stripe::LATENESS_MAX;
 
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
 /// that push may have lost the connection to the writer.
@@ -60,8 +61,9 @@ impl TailDriver {
             if awaited.overdue_at() <= now {
                 // Restart both timers, so that the entry does not also count as late: if this process was suspended,
                 // the entry may be among the queued events.
-                awaited.overdue =
-                    StallTimer::start(self.reader.connections.deadlines().quorum, now);
+                let quorum = self.reader.connections.deadlines().quorum;
+                // The next restart must leave each bookie the time to become late.
+                awaited.overdue = StallTimer::start(quorum.max(2 * LATENESS_MAX), now);
                 awaited.restart(now);
                 self.tail.on_overdue();
             } else if awaited.late_at <= now {

@@ -27,6 +27,8 @@ let overview = null;
 let pageError = null;
 /** @type {string | null} The parameter `from` of the rows that are shown. */
 let shownFrom = null;
+/** @type {string | undefined} The id of the cluster that the page shows. */
+let cluster;
 let refreshing = new AbortController();
 let timer = 0;
 
@@ -100,8 +102,15 @@ function scrollToNewRows() {
  * @param {AbortSignal} signal
  */
 async function show(isNavigation, signal) {
-  const page = currentPage();
+  let page = currentPage();
   if (!overview || !isNavigation) overview = await read('overview', {}, signal);
+  const previousCluster = cluster;
+  cluster = overview.metastore?.cluster ?? cluster;
+  if (previousCluster && cluster !== previousCluster) {
+    // Another cluster has the same ids for other logs and ledgers.
+    current = null;
+    page = currentPage();
+  }
   showStatus(overview);
   try {
     await page.refresh(overview, signal);

@@ -166,7 +166,7 @@ export interface Consumer {
   logs: number;
   slowest_log: string;
   records_behind: number | null;
-  missed: number;
+  missed: number | null;
 }
 
 export interface Log {
@@ -272,7 +272,7 @@ export interface LogDetails {
   log: Log;
   stats: LogStats | null;
   options: Replication & {last_segment_survives_rack_loss: boolean; segment_bytes: number; segment_age_ms: number};
-  cursors: {cursor: string; position: number; records_behind: number | null; missed: number; owner: string | null; holds_retention: boolean}[];
+  cursors: {cursor: string; position: number; records_behind: number | null; missed: number | null; owner: string | null; holds_retention: boolean}[];
   takeovers: Takeover[];
   earlier_segments: number;
   segments: Segment[];
@@ -295,7 +295,7 @@ export interface Endpoints {
   ledgers: {count: number; ledgers: LedgerRow[]};
   ledger: LedgerDetails;
   'log-stats': {count: number; logs: LogStats[]};
-  cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null; missed: number}[]};
+  cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null; missed: number | null}[]};
   consumers: {count: number; consumers: Consumer[]; archivers: Consumer[]};
   log: LogDetails;
   records: LogRecord[];

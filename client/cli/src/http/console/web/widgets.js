@@ -13,8 +13,8 @@ const PAGE = 50;
  */
 export const tag = (tone, text) => html('span', {class: `tag ${tone}`}, text);
 
-/** @param {number} records How many were trimmed before a cursor has passed them. */
-export const missedTag = (records) => records > 0 && tag('bad', `missed ${counted(records, 'record')}`);
+/** @param {number | null} records How many were trimmed before a cursor has passed them, if that is known. */
+export const missedTag = (records) => records === null ? tag('warn', 'may have missed records') : records > 0 && tag('bad', `missed ${counted(records, 'record')}`);
 
 /**
  * Repeats the text of an element in its tooltip. Use it wherever the style sheet may cut text off.
