@@ -21,7 +21,7 @@ const write = (log, word) => cluster.run(['log', 'write', log], lines(20, (index
 
 test('a deleted log disappears, and a new one with its name shows its own records', async () => {
   write('reused', 'old');
-  page = await open(browser, `${cluster.url}/#log=reused`);
+  page = await open(browser, `${cluster.url}/#log=reused&at=0`);
   await firstRecord('old 0');
   cluster.run(['log', 'delete', 'reused', '--yes']);
   await page.locator('#problems').getByText(/Cannot show this page: .*reused/).waitFor();
@@ -29,6 +29,7 @@ test('a deleted log disappears, and a new one with its name shows its own record
   write('reused', 'new');
   await firstRecord('new 0');
   assert.equal(await page.getByText('new 0').isVisible(), true);
+  assert.equal(new URL(page.url()).hash, '#log=reused');
 });
 
 test('a log whose writer was killed has no leader', async (context) => {

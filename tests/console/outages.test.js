@@ -74,6 +74,18 @@ test('a page continues after a restart, and a port that is taken is replaced', a
   assert.notEqual(cluster.url, url);
 });
 
+test('a page is gray while its daemon cannot read the cluster', async () => {
+  cluster = await startCluster('start', 'cluster');
+  page = await open(browser, cluster.url);
+  await untilCurrent();
+  await page.route((url) => url.pathname === '/overview', async (route) => {
+    await route.fulfill({json: {...await (await route.fetch()).json(), error: 'no quorum'}});
+  });
+  await page.locator('#page.stale').waitFor();
+  await page.unrouteAll({behavior: 'wait'});
+  await untilCurrent();
+});
+
 test('a new bookie is never reported as unavailable', async () => {
   cluster = await startCluster('start', 'cluster', '--controlled');
   page = await open(browser, cluster.url);

@@ -116,7 +116,8 @@ async function show(isNavigation, signal) {
     await page.refresh(overview, signal);
     signal.throwIfAborted();
     pageError = null;
-    byId('page').className = '';
+    // While the daemon cannot read the cluster, it responds with its last scan.
+    byId('page').className = overview.error === null ? '' : 'stale';
     scrollToNewRows();
   } catch (error) {
     signal.throwIfAborted();

@@ -23,7 +23,7 @@ export function recordBrowser(name) {
   const element = card('Records', null, html('div', {class: 'controls spread'}, buttons, html('span', {class: 'controls'}, ...forms)), list);
   element.hidden = true;
   const isFollowing = () => route().has('follow');
-  /** @type {{selection: string, version: string, records: LogRecord[]} | null} */
+  /** @type {{id: number, selection: string, version: string, records: LogRecord[]} | null} */
   let shown = null;
 
   /**
@@ -34,6 +34,8 @@ export function recordBrowser(name) {
     element.hidden = known.next === null;
     if (known.next === null) return;
     const log = {first: known.first, next: known.next};
+    // A position that was chosen in a deleted log means nothing in its successor.
+    if (shown !== null && shown.id !== id) history.replaceState(null, '', changed({at: null, time: null}));
     const [at, time] = [numberInRoute('at'), numberInRoute('time')];
     const selection = `${at} ${time}`;
     const hasMoved = shown !== null && shown.selection !== selection;
@@ -44,7 +46,7 @@ export function recordBrowser(name) {
     try {
       if (!shown || hasMoved || isDeleted || canGrow || isFollowing()) {
         const from = Math.max(log.first, at ?? log.next - PAGE);
-        shown = {selection, version, records: await read('records', {name, from, time_ms: time, limit: PAGE}, signal)};
+        shown = {id, selection, version, records: await read('records', {name, from, time_ms: time, limit: PAGE}, signal)};
       }
     } catch (error) {
       signal.throwIfAborted();
