@@ -171,7 +171,7 @@ fn a_writer_remembers_where_its_entries_have_moved() {
             let replication = Replication::new(1, 1, 1).unwrap();
             let options = CreateOptions::default().with_replication(replication);
             let writer = client.create_ledger(options).await.unwrap();
-            writer.append(payload(0)).await.unwrap();
+            writer.append(payload(0)).await.unwrap().await.unwrap();
             writer.close().await.unwrap();
             let first = writer.metadata().last_fragment().ensemble[0];
             let spare = bookies.into_values().find(|bookie| *bookie != first).unwrap();

@@ -111,7 +111,7 @@ impl LogMetadata {
 
     /// Returns how many records from a position on have been trimmed. That is unknown if a gap may be among them.
     pub fn trimmed_records_from(&self, position: u64) -> Option<u64> {
-        Some(self.first().saturating_sub(position)).filter(|positions| *positions < super::GAP)
+        Some(self.first().saturating_sub(position)).filter(|positions| *positions < GAP)
     }
 
     /// Returns the last segment.
