@@ -97,8 +97,8 @@ test('a new bookie is never reported as unavailable', async () => {
   assert.deepEqual(await page.locator('.events li.bad').allInnerTexts(), []);
 });
 
-test('a bookie that a short-lived writer has not reached catches up without a problem', async () => {
-  cluster = await startCluster('start', 'cluster', '--controlled');
+test('short-lived writers cause no report of missing entries', async () => {
+  cluster = await startCluster('start', 'cluster');
   page = await open(browser, cluster.url);
   await untilCurrent();
   const codes = new Set();
@@ -108,10 +108,13 @@ test('a bookie that a short-lived writer has not reached catches up without a pr
     await route.fulfill({json});
   });
 
-  // The bookie waits for the writer of an open ledger before it fetches the entry, so a sample falls into that time.
-  assert.equal(await cluster.control('pause 2'), 'ok');
+  for (let count = 0; count < 30; count++) {
+    const writer = cluster.start(['ledger', 'write']);
+    writer.stdin.end('entry\n');
+    assert.deepEqual(await once(writer, 'exit'), [0, null]);
+  }
+  // The page shows this ledger only after a sample of all the others.
   cluster.run(['ledger', 'write', '--leave-open'], 'entry\n');
-  assert.equal(await cluster.control('resume 2'), 'ok');
   await page.locator('body:has(#health.good)').getByRole('link', {name: '1 abandoned ledger'}).waitFor();
   await page.unrouteAll({behavior: 'wait'});
   assert(!codes.has('replicas_incomplete'), [...codes].join());

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use inkfast::{Client, Error};
 use inkfast_control::cluster_scan::{ClusterScan, MetadataScan};
-use inkfast_control::health::{Code, Health, Members, Severity};
+use inkfast_control::health::{Health, Members};
 use inkfast_control::pacer;
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use crate::deadline::within;
 use crate::output::to_unix_ms;
 
+use catch_up::keeps_healthy_sample;
 use events::Events;
 use gauges::{ClusterGauges, Outcome};
 use history::History;
@@ -31,6 +32,7 @@ use tasks::Tasks;
 
 pub(crate) use round_timer::Sampling;
 
+mod catch_up;
 pub(crate) mod events;
 mod gauges;
 pub(crate) mod history;
@@ -46,9 +48,6 @@ const RECHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_SCAN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a bookie may take to fetch the entries that a writer has not sent it before leaving. It waits up to 3 s for
-/// the writer to return, and up to 3 s for its next round of checks.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(7);
 
 pub(crate) struct Monitor {
     timer: RoundTimer,
@@ -179,14 +178,11 @@ impl Monitor {
     /// Returns whether a scan has only caught a bookie of a healthy cluster in an ordinary catch-up, and another scan
     /// follows soon. The console then keeps the previous one.
     fn is_premature(&self, health: &Health) -> bool {
-        let mut problems = health.findings.iter().filter(|it| it.severity == Severity::Unhealthy);
-        let was_just_healthy =
-            |shown: &Checked| shown.health.is_healthy() && shown.at.elapsed() < CATCH_UP_TIME_MAX;
+        let is_kept = |shown: &Checked| {
+            shown.health.is_healthy() && keeps_healthy_sample(shown.at.elapsed(), &health.findings)
+        };
         let scans_each_round = self.schedule.lock().interval().is_none();
-        scans_each_round
-            && !health.is_healthy()
-            && problems.all(|problem| problem.code == Code::ReplicasIncomplete)
-            && self.state().checked.as_ref().is_some_and(was_just_healthy)
+        scans_each_round && self.state().checked.as_ref().is_some_and(is_kept)
     }
 
     /// A scan has no deadline, because its work grows with the cluster. Each of its requests has one.
