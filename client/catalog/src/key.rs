@@ -169,7 +169,7 @@ keys! {
     RetentionPaused = "restored/retention-paused" => (), All, No, No;
     /// the revision of the backup, if the last restore has not asked the bookies.
     BackupRevision = "restored/backup-revision" => u64, All, No, No;
-    /// exists beside that revision while the bookies may know ledgers and logs that the metastore [lacks](crate::absence).
+    /// exists beside that revision while the bookies may know ledgers and logs that the metastore lacks.
     MayLack = "restored/may-lack" => (), All, No, No;
     /// the latest eras of the metastore's [history](crate::history). Its leaders write it.
     Eras = "restored/eras" => Eras, All, No, No;
