@@ -78,7 +78,7 @@ fn the_drain_of_a_killed_bookie_waits_for_a_spare_although_its_lease_lasts() {
     cluster.cli.write(&[], lines(0..10));
     let address = cluster.bookies[last].address.to_string();
     cluster.bookies[last].kill();
-    let mut drain = cluster.cli.start(&["bookie", "drain", &address]);
+    let mut drain = cluster.cli.start(&["bookie", "drain", &address, "--force"]);
     drain.wait_for_log("the drain begins only then");
     cluster.cli.write(&[], lines(0..10));
 }

@@ -12,7 +12,7 @@ for file in man/man1/inkfast-metastore-init.1.gz bash-completion/completions/ink
 done
 [ "$(ssh n2 id inkfast)" = "uid=10001(inkfast) gid=10001(inkfast) groups=10001(inkfast)" ] || fail "the user is wrong"
 [ "$(ssh n2 cat /run/sysctl)" = net.core.rmem_max=4194304 ] || fail "a limit was lowered, or was not raised"
-dpkg-deb --field inkfast.deb Depends | grep -q 'libc6 (>= 2\.[0-9]*)' || fail "the package names no version of libc"
+dpkg-deb --field inkfast.deb Depends | grep -q 'libc6 (>= 2\.17)' || fail "the package names the wrong version of libc"
 if ssh n2 setpriv --reuid 1234 --regid 1234 --clear-groups cat /etc/inkfast/bookie.key; then fail "others read a key"; fi
 
 step "upgrade the package"

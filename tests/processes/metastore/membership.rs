@@ -92,13 +92,13 @@ fn a_removed_member_that_restarts_does_not_disturb_the_others() {
     patient.run(&["metastore", "remove-member", &address]).expect_success();
     cluster.wait_all_healthy();
 
-    // The member does not know that it was removed.
-    cluster.members[dead].restart();
+    // The member learns only from the others that it was removed.
+    cluster.members[dead].respawn();
+    let refusal = cluster.members[dead].wait().expect_failure(2);
+    assert!(refusal.contains("removed"), "{refusal}");
     let others: Vec<_> = (0..3).filter(|&member| member != dead).collect();
     creations.wait_for_more(100);
     cluster.wait_healthy(&others);
-    patient.run(&["metastore", "add-member", &address]).expect_success();
-    cluster.wait_all_healthy();
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
 }

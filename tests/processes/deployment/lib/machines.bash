@@ -11,7 +11,8 @@ for number in 1 2 3 4; do echo "$(address_of $((256 + number))) n$number"; done 
 as_root env -C /mnt bash -ec "$(block deploy.md "Set up the archive")"
 
 # The package has a script in place of the binary, which is too large for the memory of so many machines.
-printf '#!/bin/sh\nexec %s "$@"\n' "$binary" >packed-command
+# Like the binary, it names versions of the C library.
+printf '#!/bin/sh\n# GLIBC_2.9 GLIBC_2.17\nexec %s "$@"\n' "$binary" >packed-command
 chmod +x packed-command
 TMPDIR=$PWD "$repository/scripts/packaging/deb" packed-command inkfast.deb
 
