@@ -113,7 +113,10 @@ fn short_reads_end_with_the_permission_and_with_the_ledger() {
             };
             read_later().await.unwrap();
             set_needs_grants(true).await.unwrap();
-            assert!(read_later().await.unwrap_err().is_permission_denied());
+            // The bookie looks the ledger up for the first read, and knows it for the second.
+            for _ in 0..2 {
+                assert!(read_later().await.unwrap_err().is_permission_denied());
+            }
             set_needs_grants(false).await.unwrap();
             read_later().await.unwrap();
             admin.delete_ledger(reader.id()).await.unwrap();

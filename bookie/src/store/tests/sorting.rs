@@ -71,7 +71,7 @@ async fn interleaved_ledgers_are_sorted_once_after_ten_minutes() {
 
 #[tokio::test(start_paused = true)]
 async fn sorting_waits_for_room() {
-    let little = FreeSpace { room_bytes: 10_000, ..FreeSpace::PLENTY };
+    let little = FreeSpace { room_bytes: 50_000, ..FreeSpace::PLENTY };
     let (world, free_space) = World::with_interleaved_ledgers(little).await;
     sleep(30 * MINUTE).await;
     assert_eq!(world.jumps(3).await, 40);
