@@ -311,9 +311,10 @@ impl OpenFiles {
         let end = locations[locations.len() - 1].end();
         // We ignore errors here, because `read_again` reports those that persist for each record.
         let shared_read = self.get(first.file).ok().and_then(|file| {
-            let stored = match is_direct {
-                true => self.read_direct(&file, first.offset, end),
-                false => read_buffered(&file, first.offset, end),
+            let stored = if is_direct {
+                self.read_direct(&file, first.offset, end)
+            } else {
+                read_buffered(&file, first.offset, end)
             };
             Some((file, stored.ok()?))
         });

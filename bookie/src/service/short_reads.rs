@@ -89,8 +89,9 @@ impl<'a> Responder<'a> {
         while next.is_some() {
             let mut batch = Vec::new();
             while let Some(frame) = next.take() {
-                let decoded = ShortRead::decode(&frame.body);
-                let Some((tag, read)) = decoded.filter(|_| frame.kind == kind::SHORT_READ) else {
+                let (kind::SHORT_READ, Some((tag, read))) =
+                    (frame.kind, ShortRead::decode(&frame.body))
+                else {
                     return Ok(Err(bad_request("the stream accepts only valid short reads")));
                 };
                 let _slot = slots.acquire().await.expect("the semaphore is never closed");
@@ -163,7 +164,9 @@ impl<'a> Responder<'a> {
     async fn respond(&self, store: usize, requests: Vec<Request<'a>>) -> Vec<Request<'a>> {
         let reads = requests.iter().map(|request| request.read).collect();
         let lookups = self.store(store).locate_short(reads).await;
-        let (mut group, mut not_cached, mut declined) = (Vec::new(), Vec::new(), Vec::new());
+        let mut not_cached = Vec::new();
+        let mut declined = Vec::new();
+        let mut group = Vec::new();
         let mut group_bytes = 0;
         for (request, lookup) in requests.into_iter().zip(lookups) {
             match lookup {
@@ -191,7 +194,8 @@ impl<'a> Responder<'a> {
     async fn read(&self, store: usize, group: Vec<(Request<'a>, Vec<LocatedRun>)>, bytes: usize) {
         // A read that has begun holds up those of other clients. So all waits for this client come before it, or after.
         let reservation = Arc::new(self.outbox.memory.reserve(false, |_| (1, bytes)).await);
-        let (mut ready, mut fetching) = (Vec::with_capacity(group.len()), Vec::new());
+        let mut ready = Vec::with_capacity(group.len());
+        let mut fetching = Vec::new();
         for (request, runs) in group {
             let read = self.store(store).begin_short(&request.read, runs);
             match read.awaited() {

@@ -86,14 +86,19 @@ impl Reader {
         let first = access[0];
         let is_waiting = !attempt.begun.is_empty();
         if self.tail_cache.read().find(first).is_some() {
-            let cached = self.read_cached(access, attempt.headroom);
-            return cached.into_iter().try_for_each(|payload| {
-                attempt.payloads.push(payload.filter(|_| !is_waiting)?);
-                Some(())
-            });
+            // The payloads are in order, so none may be added before those that are being fetched.
+            if is_waiting {
+                return None;
+            }
+            for payload in self.read_cached(access, attempt.headroom) {
+                attempt.payloads.push(payload?);
+            }
+            return Some(());
         }
 
-        self.throttle.has_room().then_some(())?;
+        if !self.throttle.has_room() {
+            return None;
+        }
         // Opening a file would block.
         let file = self.files.open.lock().get(&first.file).cloned()?;
         let bytes = access_bytes(access);

@@ -72,9 +72,10 @@ impl Replacement<'_> {
             if !is_start_accepted || !(has_end || target.before == Some(Bound::Position(end))) {
                 let command = CommandLine::new("archive restore").arg(archive).arg(name);
                 let command = command.flag("--replace").option("--from", start);
-                let copied = match copied_end > first {
-                    true => format!(" (the log has {first}..{copied_end} so far)"),
-                    false => String::new(),
+                let copied = if copied_end > first {
+                    format!(" (the log has {first}..{copied_end} so far)")
+                } else {
+                    String::new()
                 };
                 return Err(Error::Invalid(format!(
                     "log {name} is being replaced by the records {first}..{}{copied}, but of these, the archive \
