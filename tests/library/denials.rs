@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use inkfast::ledger::{CreateOptions, EntryId, LedgerId};
-use inkfast::{Client, Config, Deadlines, Error, ErrorKind};
+use inkfast::{Client, Config, Deadlines, Error, ErrorKind, Start};
 use inkfast_catalog::access::{ALL_CLIENTS, Grant, Right};
 use inkfast_catalog::{Catalog, Key};
 use inkfast_metastore::{Metastore, Transaction};
@@ -207,6 +207,20 @@ async fn an_unconfirmed_record_of_a_denied_writer_has_an_unknown_outcome() {
         }
         fixture.cluster.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_trim_that_a_cursor_holds_back_still_needs_the_permission() {
+    let fixture = Fixture::start(1).await;
+    let log = fixture.client.log("orders");
+    log.take_over().await.unwrap().append("record").await.unwrap().await.unwrap();
+    let _consumer = log.consumer("slow", Start::Beginning).await.unwrap();
+    let end = log.roll().await.unwrap();
+
+    assert_denied("trim", "'orders' --delete`", log.trim(end)).await;
+    fixture.grant(Some(Right::Delete)).await;
+    assert_eq!(log.trim(end).await.unwrap(), 0);
+    fixture.cluster.stop().await;
 }
 
 #[tokio::test]

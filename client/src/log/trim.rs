@@ -108,6 +108,10 @@ impl Log {
 
             let holders = self.holders(id).await?;
             let unneeded_before = holders.limit(before);
+            if unneeded_before < before {
+                // The trim may delete nothing now, and then no server checks it. It would fail once the holder moves on.
+                self.check_permission(Right::Delete).await?;
+            }
             match self.trim_provided(id, unneeded_before, holders.unchanged).await {
                 // The policy or a cursor has changed, so decide again.
                 Err(error) if error.is_conflict() => {}
