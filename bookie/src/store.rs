@@ -3,7 +3,7 @@
 //! One task owns them and processes commands in order, so all callers observe fences, adds and
 //! completed writes in the same order. The task waits only for the journal and for commands, never
 //! for a client. Reads mostly bypass it: the task returns the location of an entry, and the caller
-//! reads the journal.
+//! reads the journal. A short read also finds the location without it.
 //!
 //! # Terms
 //! * A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
@@ -37,6 +37,7 @@ use crate::metrics::DirectoryMetrics;
 
 use commands::{Command, PresenceLookup, REOPENING, StatusLookup, StatusSender};
 use inventory::Prefixes;
+use ledgers::SharedLedgers;
 use limbo::Limbo;
 use maintenance::scrub::CorruptJournalFiles;
 use share_size::FIRST_SHARE_BYTES;
@@ -103,7 +104,7 @@ pub(crate) struct Store {
     share_bytes: Arc<AtomicUsize>,
     reader: Reader,
     /// None while the store is being reopened.
-    index: watch::Receiver<Option<Index>>,
+    contents: watch::Receiver<Option<Contents>>,
     queries: Arc<Semaphore>,
     executor: Executor,
     read_only: watch::Receiver<bool>,
@@ -121,6 +122,12 @@ pub(crate) struct Store {
     /// About how many bytes compaction could free, as of its last look at the journal files.
     reclaimable_bytes: Arc<AtomicU64>,
     metrics: DirectoryMetrics,
+}
+
+/// Where the entries of a store are. The ledgers in memory have what the index lacks.
+struct Contents {
+    ledgers: SharedLedgers,
+    index: Index,
 }
 
 /// Why a store could not be opened.
@@ -158,7 +165,9 @@ impl Store {
         // If the index may lack the fence of any ledger, the store starts as read-only.
         let refuses_all_writers =
             opened.durable.omission.is_some_and(|omission| omission.concerns_all());
-        let (index_sender, index) = watch::channel(Some(opened.index.clone()));
+        let first_contents =
+            Contents { ledgers: Arc::clone(&opened.ledgers), index: opened.index.clone() };
+        let (contents_sender, contents) = watch::channel(Some(first_contents));
         let (omission_sender, omission) = watch::channel(opened.durable.omission);
         let (read_only_sender, read_only) = watch::channel(refuses_all_writers);
         let writers_fenced_below = Arc::new(AtomicU64::new(0));
@@ -172,7 +181,7 @@ impl Store {
             executor,
             index_bytes,
             reader: reader.clone(),
-            index: index_sender,
+            contents: contents_sender,
             status: StatusSender {
                 read_only: read_only_sender,
                 prognosis: Arc::clone(&prognosis),
@@ -194,7 +203,7 @@ impl Store {
             budget_bytes: memory.in_flight_bytes,
             share_bytes,
             reader,
-            index,
+            contents,
             executor,
             read_only,
             prognosis,
@@ -383,7 +392,7 @@ impl Store {
 
     /// Returns the index as of the last checkpoint.
     fn index(&self) -> Result<Index, Refusal> {
-        let index = self.index.borrow().clone();
+        let index = self.contents.borrow().as_ref().map(|contents| contents.index.clone());
         index.ok_or_else(|| Refusal::Unknown(REOPENING.to_owned()))
     }
 

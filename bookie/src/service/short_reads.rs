@@ -162,8 +162,7 @@ impl<'a> Responder<'a> {
 
     /// Locates and reads the entries of some requests. Returns those that need rows of the index.
     async fn respond(&self, store: usize, requests: Vec<Request<'a>>) -> Vec<Request<'a>> {
-        let reads = requests.iter().map(|request| request.read).collect();
-        let lookups = self.store(store).locate_short(reads).await;
+        let lookups = self.store(store).locate_short(requests.iter().map(|request| request.read));
         let mut not_cached = Vec::new();
         let mut declined = Vec::new();
         let mut group = Vec::new();

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use inkfast_protocol::gate::AddSource;
-use inkfast_protocol::messages::ShortRead;
 use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal, Run};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ledgers::{End, LedgerStatus};
 use super::limbo::Limbo;
-use super::located::{RangeSearch, ShortLookup};
+use super::located::RangeSearch;
 use super::maintenance::commands::MaintenanceCommand;
 use super::progress::Progress;
 use crate::index::{EntryLocation, Index, IndexOmission};
@@ -61,10 +60,6 @@ pub(super) enum Command {
         ledger: LedgerId,
         search: Box<RangeSearch>,
         reply: oneshot::Sender<(Box<RangeSearch>, Refusal, Index)>,
-    },
-    LocateShort {
-        requests: Vec<ShortRead>,
-        reply: oneshot::Sender<Vec<ShortLookup>>,
     },
     Follow {
         ledger: LedgerId,

@@ -16,10 +16,15 @@ use indexmap::map::RawEntryApiV1;
 use inkfast_protocol::gate::{Gate, GateAction, Record};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{EntryId, LedgerId, Run, WriterId};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::locations::Locations;
 use crate::index::{EntryLocation, StoredLedger};
 use crate::journal::{JournalFileNumber, RecordLocation};
+
+/// Only the store's task changes the ledgers, and short reads look at them from other tasks.
+pub(crate) type SharedLedgers = Arc<Mutex<Ledgers>>;
 
 /// The ledgers in memory.
 #[derive(Default)]
@@ -27,6 +32,8 @@ pub(crate) struct Ledgers {
     all: IndexMap<LedgerId, Ledger, RandomState>,
     /// How many entries no checkpoint has taken yet.
     recent: usize,
+    /// When entries were last located for a read.
+    pub(super) read_at: Option<Instant>,
 }
 
 /// A ledger in memory.

@@ -16,7 +16,6 @@ const MISSING_BYTES: u64 = 16 << 10;
 pub(crate) type LocatedEntry = (EntryId, Result<EntryLocation, Refusal>);
 
 /// Where the entries of a short read are.
-#[derive(Clone)]
 pub(crate) enum ShortLookup {
     Found(Vec<LocatedRun>),
     /// The index may have them, in rows that are not in memory.

@@ -11,7 +11,7 @@ use inkfast_protocol::LedgerId;
 use uuid::Uuid;
 
 use super::StoreError;
-use super::ledgers::{DurableLedger, Ledgers};
+use super::ledgers::{DurableLedger, Ledgers, SharedLedgers};
 use super::maintenance::checkpoint::DurableJournal;
 use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{
@@ -26,7 +26,7 @@ const JOURNAL_FILE_BYTES: u32 = if cfg!(test) { 64 << 10 } else { JOURNAL_FILE_B
 /// A store that was opened, and has no task yet.
 pub(super) struct OpenedStore {
     pub(super) index: Index,
-    pub(super) ledgers: Ledgers,
+    pub(super) ledgers: SharedLedgers,
     pub(super) durable: DurableJournal,
     pub(super) writer: JournalWriter,
     pub(super) report: ReplayReport,
@@ -109,6 +109,7 @@ pub(super) fn open_with_index(
     for (id, ledger) in replay.ledgers {
         ledgers.insert(id, ledger);
     }
+    let ledgers = Arc::new(ledgers.into());
     Ok(OpenedStore { index: replay.index, ledgers, durable, writer, report })
 }
 

@@ -1,4 +1,4 @@
-//! Short reads, in batches: one command locates all of them, and one thread waits for all that need the disk.
+//! Short reads, in batches: the caller's task locates them and reads what is in memory, and one thread waits for all that need the disk.
 //!
 //! A short read returns only entries that it has found, so nothing here says why an entry is missing.
 
@@ -6,11 +6,10 @@ use inkfast_protocol::messages::ShortRead;
 use inkfast_protocol::{EntryId, LedgerId, Refusal, Stripes};
 use tokio::time::Instant;
 
-use super::Store;
-use super::commands::Command;
 use super::ledgers::Ledgers;
 use super::located::{LocatedRun, RangeSearch, ShortLookup};
 use super::read::{ReadOptions, ReadPart, records_of};
+use super::{Contents, Store};
 use crate::index::{Index, StoredLedger};
 use crate::journal::{Attempt, RecordLocation};
 
@@ -34,7 +33,7 @@ pub(crate) enum Awaited {
 }
 
 /// Checks the ledger as [`Store::verify`] does, and locates all entries, if memory suffices for both.
-pub(super) fn look_up(ledgers: &Ledgers, index: &Index, request: &ShortRead) -> ShortLookup {
+fn look_up(ledgers: &Ledgers, index: &Index, request: &ShortRead) -> ShortLookup {
     let ShortRead { ledger, first, last, stripes } = *request;
     let may_have_entries = |stored: &StoredLedger| {
         let is_same = ledger.check(stored.writer.as_ref().map(|(writer, _)| *writer)).is_ok();
@@ -74,11 +73,18 @@ pub(crate) fn read_bytes(runs: &[LocatedRun]) -> usize {
 }
 
 impl Store {
-    /// Locates the entries of each request, without the disk.
-    pub(crate) async fn locate_short(&self, requests: Vec<ShortRead>) -> Vec<ShortLookup> {
-        let count = requests.len();
-        let located = self.ask(|reply| Command::LocateShort { requests, reply }).await;
-        located.unwrap_or_else(|_| vec![ShortLookup::Declined; count])
+    /// Locates the entries of each request, without the disk and without the store's task.
+    pub(crate) fn locate_short(
+        &self,
+        requests: impl Iterator<Item = ShortRead>,
+    ) -> Vec<ShortLookup> {
+        let Some(Contents { ledgers, index }) = &*self.contents.borrow() else {
+            return requests.map(|_| ShortLookup::Declined).collect();
+        };
+        // While this lock is held, no change can leave memory, so each one is seen there or in the index.
+        let mut ledgers = ledgers.lock();
+        ledgers.read_at = Some(Instant::now());
+        requests.map(|request| look_up(&ledgers, index, &request)).collect()
     }
 
     /// Gets the rows that some requests need into memory, with one job.

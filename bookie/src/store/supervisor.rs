@@ -8,11 +8,11 @@ use inkfast_disk::{Disk, Executor};
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
-use super::NewLedgerId;
 use super::commands::{Command, Prognosis, REOPENING, StatusSender};
 use super::reopening::{ATTEMPT_BACKOFF, Reopener, check_complete, needs_mount};
 use super::replay::{self, OpenedStore};
 use super::task::{Exit, StoreTask};
+use super::{Contents, NewLedgerId};
 use crate::index::{self, Index, IndexError};
 use crate::journal::Reader;
 
@@ -26,8 +26,8 @@ pub(super) struct Supervisor {
     /// The memory budget of the index.
     pub(super) index_bytes: usize,
     pub(super) reader: Reader,
-    /// Gives the index to the store's handles; none while a corrupt one is replaced.
-    pub(super) index: watch::Sender<Option<Index>>,
+    /// Gives the contents to the store's handles; none while a corrupt index is replaced.
+    pub(super) contents: watch::Sender<Option<Contents>>,
     pub(super) status: StatusSender,
     pub(super) new_ledger_id: NewLedgerId,
 }
@@ -48,7 +48,7 @@ impl Supervisor {
                     *reopened
                 }
                 Exit::IndexCorrupt => {
-                    self.index.send_replace(None);
+                    self.contents.send_replace(None);
                     corrupt_indexes += 1;
                     if corrupt_indexes == CORRUPT_INDEXES_MAX {
                         tracing::error!("index repeatedly corrupted; replace the disk");
@@ -113,19 +113,18 @@ impl Supervisor {
         }
     }
 
-    /// Runs one task of the store until it exits, and gives its index to the handles.
+    /// Runs one task of the store until it exits, and gives its contents to the handles.
     async fn run_task(
         &self,
         opened: OpenedStore,
         commands: &mut mpsc::Receiver<Command>,
         reopener: &mut Reopener,
     ) -> Exit {
-        let index = opened.index.clone();
         let (task, completions) =
             StoreTask::new(opened, self.reader.clone(), self.executor, self.status.clone());
         // We publish the index only after `StoreTask::new` has published the status, so that no handle uses an index
         // without knowing its omission.
-        self.index.send_replace(Some(index));
+        self.contents.send_replace(Some(task.contents()));
 
         // The task awaits this id only if the index lacks records: ledgers from that id on cannot be affected.
         let new_ledger_id = (self.new_ledger_id)();

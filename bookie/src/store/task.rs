@@ -5,6 +5,7 @@
 //! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
@@ -19,8 +20,7 @@ use super::commands::{
     Command, Located, Presence, PresenceLookup, Prognosis, REOPENING, StatusLookup, StatusSender,
 };
 use super::gate_actions::{PendingRequests, Reply, carry_out};
-use super::index_unreadable;
-use super::ledgers::{End, Ledger, Ledgers};
+use super::ledgers::{End, Ledger, Ledgers, SharedLedgers};
 use super::located::RangeSearch;
 use super::maintenance::checkpoint::{Checkpointed, RECENT_ENTRIES_MAX, StoreIndex};
 use super::maintenance::commands::{Maintenance, MaintenanceCommand};
@@ -30,7 +30,7 @@ use super::progress::{Followers, Progress};
 use super::reopening::{NotReopened, Reopener};
 use super::replay::OpenedStore;
 use super::share_size::{NextBatch, ShareSize};
-use super::short_reads;
+use super::{Contents, index_unreadable};
 use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{Append, Appender, Completions, DurableAppend, DurableBatch, Reader};
 
@@ -49,7 +49,7 @@ const READING: Duration = Duration::from_secs(10);
 
 /// The task that owns a store: its ledgers, its index and the end of its journal.
 pub(super) struct StoreTask {
-    ledgers: Ledgers,
+    ledgers: SharedLedgers,
     index: StoreIndex,
     journal: Appender<PendingWrite>,
     share_size: ShareSize,
@@ -64,8 +64,6 @@ pub(super) struct StoreTask {
     failed: Option<String>,
     /// When the last checkpoint ended.
     checkpointed_at: Instant,
-    /// When entries were last read.
-    read_at: Option<Instant>,
 }
 
 /// Why the task has ended.
@@ -108,10 +106,13 @@ impl StoreTask {
             status,
             failed: None,
             checkpointed_at: Instant::now(),
-            read_at: None,
         };
         task.publish_status();
         (task, completions)
+    }
+
+    pub(super) fn contents(&self) -> Contents {
+        Contents { ledgers: Arc::clone(&self.ledgers), index: self.index.handle() }
     }
 
     /// Takes commands until all handles are dropped, the index turns out to be corrupt, or the store is reopened after a
@@ -135,7 +136,7 @@ impl StoreTask {
             let writable = self.failed.is_none();
             // Entries stay in memory until a checkpoint takes them, so we pause commands when checkpoints fall behind.
             // A failed store makes no checkpoints, but keeps taking commands, because it refuses new entries anyway.
-            let takes_commands = self.ledgers.recent() < RECENT_ENTRIES_MAX || !writable;
+            let takes_commands = self.ledgers.lock().recent() < RECENT_ENTRIES_MAX || !writable;
             let has_unbounded_omission =
                 writable && self.index.omission().is_some_and(|omission| omission.concerns_all());
             // Nothing may write to the journal or the index during their replay.
@@ -187,20 +188,20 @@ impl StoreTask {
     }
 
     /// Ends a failed task in favour of its reopened store.
-    async fn hand_over(mut self, mut reopened: OpenedStore) -> Exit {
+    async fn hand_over(mut self, reopened: OpenedStore) -> Exit {
         assert!(self.failed.is_some(), "only a failed store is reopened");
         self.finish_comparisons().await;
 
         // The journal lacks the last add confirmed that a writer has sent after its last entry. Unlike after a restart,
         // an idle writer keeps its connection, and would not send that again.
-        let ids = self.ledgers.ids();
-        if let Err(error) = self.index.load(&mut reopened.ledgers, ids.iter().copied()).await {
+        let ids = self.ledgers.lock().ids();
+        if let Err(error) = self.index.load(&reopened.ledgers, ids.iter().copied()).await {
             tracing::warn!(%error, "cannot keep the last add confirmed of idle ledgers");
         }
         for id in ids {
             if let Some(confirmed) =
-                self.ledgers.get(id).and_then(|old| old.gate.last_add_confirmed())
-                && let Some(ledger) = reopened.ledgers.get_mut(id)
+                self.ledgers.lock().get(id).and_then(|old| old.gate.last_add_confirmed())
+                && let Some(ledger) = reopened.ledgers.lock().get_mut(id)
                 && ledger.is_live()
             {
                 ledger.gate.on_refilled(confirmed);
@@ -238,7 +239,7 @@ impl StoreTask {
         }
 
         if self.failed.is_none() {
-            self.index.begin_checkpoint(self.ledgers.take_updates());
+            self.index.begin_checkpoint(self.ledgers.lock().take_updates());
             let ended = self.index.checkpoint_ended().await;
             self.on_checkpoint_ended(ended);
         }
@@ -262,12 +263,6 @@ impl StoreTask {
                 self.note_read();
                 respond(reply, self.locate_range(ledger, search));
             }
-            Command::LocateShort { requests, reply } => {
-                self.note_read();
-                let index = self.index.handle();
-                let look_up = |request| short_reads::look_up(&self.ledgers, &index, request);
-                respond(reply, requests.iter().map(look_up).collect());
-            }
             Command::Follow { ledger, reply } => respond(reply, self.follow(ledger).await),
             Command::Fail { reason } => self.fail_until_restart(&reason),
 
@@ -280,7 +275,7 @@ impl StoreTask {
     }
 
     fn ledger_status(&self, ledger: LedgerId) -> StatusLookup {
-        match self.ledgers.get(ledger) {
+        match self.ledgers.lock().get(ledger) {
             Some(in_memory) => StatusLookup::InMemory(in_memory.status()),
             None => StatusLookup::AskIndex(self.index.handle()),
         }
@@ -288,12 +283,13 @@ impl StoreTask {
 
     /// Returns the end of each ledger that is in memory, and the index for the others.
     fn ends(&self, ledgers: Vec<LedgerId>) -> (Vec<Option<End>>, Index) {
-        let ends = ledgers.into_iter().map(|id| self.ledgers.get(id).map(Ledger::end)).collect();
+        let ends =
+            ledgers.into_iter().map(|id| self.ledgers.lock().get(id).map(Ledger::end)).collect();
         (ends, self.index.handle())
     }
 
     fn presence(&self, ledger: LedgerId) -> PresenceLookup {
-        if self.ledgers.get(ledger).is_some_and(Ledger::is_present) {
+        if self.ledgers.lock().get(ledger).is_some_and(Ledger::is_present) {
             return PresenceLookup::InMemory;
         }
 
@@ -310,9 +306,11 @@ impl StoreTask {
     }
 
     fn locate(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Located {
-        let known = self.ledgers.get(ledger);
+        let missing = self.missing_entry(ledger);
+        let ledgers = self.ledgers.lock();
+        let known = ledgers.get(ledger);
         let locations = entries.into_iter().map(|entry| known?.find(entry)).collect();
-        Located { locations, missing: self.missing_entry(ledger), index: self.index.handle() }
+        Located { locations, missing, index: self.index.handle() }
     }
 
     /// Continues a search in memory. Returns it with the refusal for an entry that the index lacks too, and the index.
@@ -321,7 +319,7 @@ impl StoreTask {
         ledger: LedgerId,
         mut search: Box<RangeSearch>,
     ) -> (Box<RangeSearch>, Refusal, Index) {
-        if let Some(in_memory) = self.ledgers.get(ledger) {
+        if let Some(in_memory) = self.ledgers.lock().get(ledger) {
             search.in_memory(in_memory);
         }
         (search, self.missing_entry(ledger), self.index.handle())
@@ -329,7 +327,7 @@ impl StoreTask {
 
     async fn follow(&mut self, ledger: LedgerId) -> Result<watch::Receiver<Progress>, Refusal> {
         self.load(ledger).await?;
-        Ok(self.followers.follow(ledger, &self.ledgers))
+        Ok(self.followers.follow(ledger, &self.ledgers.lock()))
     }
 
     /// Passes a deletion to the gate of its ledger, which decides on the response.
@@ -341,12 +339,15 @@ impl StoreTask {
     }
 
     async fn on_refilled(&mut self, ledger: LedgerId, confirmed: EntryId) {
-        if self.load(ledger).await.is_ok()
-            && let Some(in_memory) = self.ledgers.get_mut(ledger)
+        if self.load(ledger).await.is_err() {
+            return;
+        }
+        let mut ledgers = self.ledgers.lock();
+        if let Some(in_memory) = ledgers.get_mut(ledger)
             && in_memory.is_live()
         {
             in_memory.gate.on_refilled(confirmed);
-            self.followers.notify(ledger, &self.ledgers);
+            self.followers.notify(ledger, &ledgers);
         }
     }
 
@@ -363,7 +364,8 @@ impl StoreTask {
         }
 
         // A fence that is on disk already needs no write.
-        let is_fenced = self.ledgers.get(ledger).is_some_and(|ledger| ledger.gate.is_fenced());
+        let is_fenced =
+            self.ledgers.lock().get(ledger).is_some_and(|ledger| ledger.gate.is_fenced());
         // If earlier adds are waiting for a comparison, the fence queues behind them, to keep the order of arrival.
         if !is_fenced && let Some(queue) = self.comparisons.queue(ledger) {
             return queue.push_back(Queued::Fence(reply));
@@ -379,12 +381,12 @@ impl StoreTask {
 
     /// Gets a ledger into memory.
     async fn load(&mut self, ledger: LedgerId) -> Result<(), Refusal> {
-        self.index.load(&mut self.ledgers, [ledger]).await.map_err(index_unreadable)
+        self.index.load(&self.ledgers, [ledger]).await.map_err(index_unreadable)
     }
 
     /// Puts a request to the gate of a ledger that is in memory, and carries out its decision.
     fn ask_gate(&mut self, id: LedgerId, reply: Reply, request: impl FnOnce(&mut Gate, RequestId)) {
-        if let Some(ledger) = self.ledgers.get_mut(id) {
+        if let Some(ledger) = self.ledgers.lock().get_mut(id) {
             request(&mut ledger.gate, self.requests.add(reply));
             carry_out(id, ledger, &self.journal, &mut self.requests);
         }
@@ -412,23 +414,24 @@ impl StoreTask {
         let mut ledgers_to_notify = BTreeSet::new();
         let entry_count = appends.iter().map(|append| append.token.entries()).sum();
         let mut appends = appends.into_iter();
+        let mut ledgers = self.ledgers.lock();
         while let Some(DurableAppend { token, locations }) = appends.next() {
-            self.prefetch_ledgers(appends.as_slice());
+            prefetch_ledgers(&ledgers, appends.as_slice());
             match token {
                 PendingWrite::Record(id, record) => {
                     if !self.followers.is_empty() {
                         ledgers_to_notify.insert(id);
                     }
-                    if let Some(ledger) = self.ledgers.on_durable(id, &record, &locations) {
+                    if let Some(ledger) = ledgers.on_durable(id, &record, &locations) {
                         carry_out(id, ledger, &self.journal, &mut self.requests);
                     }
                 }
                 PendingWrite::EntryCopies(id, entries) => {
-                    self.ledgers.on_entries_copied(id, &entries, &locations);
+                    ledgers.on_entries_copied(id, &entries, &locations);
                 }
                 PendingWrite::StateCopy { ledger, replaces } => {
                     let journal_files = locations.iter().map(|location| location.file);
-                    self.ledgers.on_state_copied(ledger, journal_files, replaces);
+                    ledgers.on_state_copied(ledger, journal_files, replaces);
                 }
                 PendingWrite::Drop(file) => {
                     tracing::info!(%file, "dropped a journal file without live records");
@@ -440,8 +443,10 @@ impl StoreTask {
         }
 
         for id in ledgers_to_notify {
-            self.followers.notify(id, &self.ledgers);
+            self.followers.notify(id, &ledgers);
         }
+        drop(ledgers);
+
         let has_reached_entry_limit = self.index.on_durable(position, entry_count);
         if has_reached_entry_limit {
             // Nobody waits for the end of the journal file.
@@ -452,34 +457,23 @@ impl StoreTask {
         self.checkpoint_if_due();
     }
 
-    /// Prefetches for the appends that are applied next: first a ledger, and later its locations.
-    fn prefetch_ledgers(&self, next: &[DurableAppend<PendingWrite>]) {
-        let token = |ahead: usize| next.get(ahead).map(|append| &append.token);
-        if let Some(PendingWrite::Record(id, _)) = token(2 * LOOKAHEAD) {
-            self.ledgers.prefetch(*id);
-        }
-        if let Some(PendingWrite::Record(id, _)) = token(LOOKAHEAD) {
-            self.ledgers.prefetch_locations(*id);
-        }
-    }
-
     /// Begins a checkpoint if enough has changed, or if a caller waits for one.
     fn checkpoint_if_due(&mut self) {
         if self.failed.is_some() || self.index.is_checkpointing() {
             return;
         }
 
-        let unindexed_entries = self.ledgers.recent();
+        let unindexed_entries = self.ledgers.lock().recent();
         // A rebuild runs only between checkpoints. Under load they would follow each other without a pause, so we delay
         // the next one to give the rebuild a turn. The delay ends at half the number of entries that pauses commands.
         let leaves_time_to_rebuild = self.index.is_rebuilding()
             && unindexed_entries < RECENT_ENTRIES_MAX / 2
             && self.checkpointed_at.elapsed() < REBUILD_TURN;
         let is_due = !leaves_time_to_rebuild
-            && self.index.is_checkpoint_due(unindexed_entries, self.ledgers.len());
+            && self.index.is_checkpoint_due(unindexed_entries, self.ledgers.lock().len());
         if is_due || self.maintenance.wants_checkpoint() {
             self.maintenance.on_checkpoint_begun();
-            self.index.begin_checkpoint(self.ledgers.take_updates());
+            self.index.begin_checkpoint(self.ledgers.lock().take_updates());
         }
     }
 
@@ -498,7 +492,7 @@ impl StoreTask {
         };
 
         self.checkpointed_at = Instant::now();
-        self.ledgers.on_checkpointed();
+        self.ledgers.lock().on_checkpointed();
         self.maintenance.on_checkpointed();
 
         // During a rebuild a journal file may seem dead only because its records were not found yet.
@@ -509,9 +503,9 @@ impl StoreTask {
     }
 
     async fn on_rebuilt(&mut self, part: JournalFilePart) {
-        let changed = self.rebuild.apply(part, &mut self.ledgers, &mut self.index).await;
+        let changed = self.rebuild.apply(part, &self.ledgers, &mut self.index).await;
         for id in changed {
-            self.followers.notify(id, &self.ledgers);
+            self.followers.notify(id, &self.ledgers.lock());
         }
         self.publish_status();
         self.checkpoint_if_due();
@@ -542,8 +536,9 @@ impl StoreTask {
     /// Refuses all pending writes, and all later ones of this task.
     fn fail(&mut self, why: &str) {
         tracing::error!(why, "store failed: refusing all writes");
-        for id in self.ledgers.ids() {
-            if let Some(ledger) = self.ledgers.get_mut(id) {
+        let ids = self.ledgers.lock().ids();
+        for id in ids {
+            if let Some(ledger) = self.ledgers.lock().get_mut(id) {
                 ledger.gate.on_journal_failed(why);
                 // This sends the gate's refusals to the callers that wait.
                 carry_out(id, ledger, &self.journal, &mut self.requests);
@@ -557,12 +552,13 @@ impl StoreTask {
         self.publish_status();
     }
 
-    fn note_read(&mut self) {
-        self.read_at = Some(Instant::now());
+    fn note_read(&self) {
+        self.ledgers.lock().read_at = Some(Instant::now());
     }
 
     fn has_readers(&self) -> bool {
-        !self.followers.is_empty() || self.read_at.is_some_and(|at| at.elapsed() < READING)
+        let read_at = self.ledgers.lock().read_at;
+        !self.followers.is_empty() || read_at.is_some_and(|at| at.elapsed() < READING)
     }
 
     fn publish_status(&self) {
@@ -573,7 +569,7 @@ impl StoreTask {
     fn missing_entry(&self, ledger: LedgerId) -> Refusal {
         // The ledger's own state gives the reason if it was deleted or has moved.
         if let Some(refusal) =
-            self.ledgers.get(ledger).and_then(|in_memory| in_memory.stored().missing_entry())
+            self.ledgers.lock().get(ledger).and_then(|in_memory| in_memory.stored().missing_entry())
         {
             return refusal;
         }
@@ -592,6 +588,17 @@ impl StoreTask {
             return Refusal::in_limbo();
         }
         Refusal::Absent
+    }
+}
+
+/// Prefetches for the appends that are applied next: first a ledger, and later its locations.
+fn prefetch_ledgers(ledgers: &Ledgers, next: &[DurableAppend<PendingWrite>]) {
+    let token = |ahead: usize| next.get(ahead).map(|append| &append.token);
+    if let Some(PendingWrite::Record(id, _)) = token(2 * LOOKAHEAD) {
+        ledgers.prefetch(*id);
+    }
+    if let Some(PendingWrite::Record(id, _)) = token(LOOKAHEAD) {
+        ledgers.prefetch_locations(*id);
     }
 }
 

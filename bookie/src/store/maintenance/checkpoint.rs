@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::index::{Checkpoint, EntryLocation, Index, IndexError, IndexOmission, JournalFileInfo};
 use crate::journal::{JournalFileNumber, JournalPosition};
-use crate::store::ledgers::{DurableLedger, LedgerUpdate, Ledgers};
+use crate::store::ledgers::{DurableLedger, LedgerUpdate, SharedLedgers};
 
 /// This many checkpoints are due for each full journal file.
 const CHECKPOINTS_PER_JOURNAL_FILE: u64 = if cfg!(test) { 1 } else { 4 };
@@ -107,15 +107,15 @@ impl StoreIndex {
     /// are loaded.
     pub(crate) async fn load(
         &self,
-        ledgers: &mut Ledgers,
+        ledgers: &SharedLedgers,
         ids: impl IntoIterator<Item = LedgerId>,
     ) -> Result<(), IndexError> {
-        let unloaded = ids.into_iter().filter(|id| ledgers.get(*id).is_none());
+        let unloaded = ids.into_iter().filter(|id| ledgers.lock().get(*id).is_none());
         // A ledger that is newer than all in the index needs no lookup.
         let (maybe_indexed, never_indexed): (Vec<_>, Vec<_>) =
             unloaded.partition(|id| self.index.may_have(*id));
         for id in never_indexed {
-            ledgers.insert(id, DurableLedger::new(None));
+            ledgers.lock().insert(id, DurableLedger::new(None));
         }
         if maybe_indexed.is_empty() {
             return Ok(());
@@ -130,7 +130,7 @@ impl StoreIndex {
             Ok(loaded)
         };
         for (id, ledger) in self.executor.run(find).await? {
-            ledgers.insert(id, ledger);
+            ledgers.lock().insert(id, ledger);
         }
         Ok(())
     }

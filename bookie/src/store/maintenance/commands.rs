@@ -17,7 +17,7 @@ use super::checkpoint::{Checkpointed, StoreIndex};
 use crate::index::Index;
 use crate::journal::{Append, Appender, JournalFileNumber};
 use crate::record;
-use crate::store::ledgers::{Ledger, Ledgers};
+use crate::store::ledgers::{Ledger, Ledgers, SharedLedgers};
 use crate::store::pending_write::PendingWrite;
 
 /// Entries of one ledger that are to be copied within the journal.
@@ -74,7 +74,7 @@ impl Maintenance {
     pub(crate) async fn on_command(
         &mut self,
         command: MaintenanceCommand,
-        ledgers: &mut Ledgers,
+        ledgers: &SharedLedgers,
         index: &mut StoreIndex,
         journal: &Appender<PendingWrite>,
     ) {
@@ -82,7 +82,7 @@ impl Maintenance {
             MaintenanceCommand::CopyEntries { copies, done } => {
                 if index.load(ledgers, copies.iter().map(|(ledger, _)| *ledger)).await.is_ok() {
                     for (id, entries) in copies {
-                        copy_entries(id, entries, ledgers, journal);
+                        copy_entries(id, entries, &mut ledgers.lock(), journal);
                     }
                     // The barrier signals `done` once the copies before it are durable.
                     journal.push(barrier(done));
@@ -91,7 +91,7 @@ impl Maintenance {
             MaintenanceCommand::CopyState { ledgers: ids, file, done } => {
                 if index.load(ledgers, ids.iter().copied()).await.is_ok() {
                     for id in ids {
-                        copy_state(id, file, ledgers, journal);
+                        copy_state(id, file, &mut ledgers.lock(), journal);
                     }
                     journal.push(barrier(done));
                 }
@@ -99,7 +99,7 @@ impl Maintenance {
             MaintenanceCommand::RemoveEntries { ledgers: ids, done } => {
                 if index.load(ledgers, ids.iter().copied()).await.is_ok() {
                     for id in ids {
-                        ledgers.remove_entries(id);
+                        ledgers.lock().remove_entries(id);
                     }
                     let _ = done.send(());
                 }
@@ -109,7 +109,7 @@ impl Maintenance {
                 journal.push(Append::end_file(PendingWrite::Barrier(done)));
             }
             MaintenanceCommand::AreLive { ledgers: ids, reply } => {
-                let live = ids.into_iter().map(|id| ledgers.get(id).map(Ledger::is_live));
+                let live = ids.into_iter().map(|id| ledgers.lock().get(id).map(Ledger::is_live));
                 let _ = reply.send((live.collect(), index.handle()));
             }
             MaintenanceCommand::Verified { file, at_ms } => index.on_verified(file, at_ms),

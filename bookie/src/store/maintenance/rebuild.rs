@@ -26,7 +26,7 @@ use crate::journal::{
     JournalError, JournalFileNumber, KIND_DROPPED, Reader, RecordLocation, ScanItem,
 };
 use crate::record;
-use crate::store::ledgers::Ledgers;
+use crate::store::ledgers::SharedLedgers;
 
 /// How much of a journal file is read at once. Adds wait while the records of one part are applied.
 const PART_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
@@ -111,7 +111,7 @@ impl Rebuild {
     pub(crate) async fn apply(
         &mut self,
         part: JournalFilePart,
-        ledgers: &mut Ledgers,
+        ledgers: &SharedLedgers,
         index: &mut StoreIndex,
     ) -> BTreeSet<LedgerId> {
         // An index that lacks no records needs no rebuild.
@@ -128,7 +128,7 @@ impl Rebuild {
         self.index_backoff.reset();
 
         for (ledger, record, location) in &part.records {
-            ledgers.on_found(*ledger, record, *location);
+            ledgers.lock().on_found(*ledger, record, *location);
         }
         self.advance_past(&part, unindexed, index);
         changed_ledgers

@@ -33,13 +33,13 @@ impl StoreTask {
         let admitted = adds.iter().filter(|add| self.admit(add.ledger, &add.source).is_ok());
         let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
         let are_all_admitted = ledgers.len() == adds.len();
-        let are_admitted_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok();
+        let are_admitted_loaded = self.index.load(&self.ledgers, ledgers).await.is_ok();
         let are_all_loaded = are_all_admitted && are_admitted_loaded;
 
         let mut adds = adds.into_iter();
         while let Some(add) = adds.next() {
             if let Some(later) = adds.as_slice().get(LOOKAHEAD) {
-                self.ledgers.prefetch(later.ledger);
+                self.ledgers.lock().prefetch(later.ledger);
             }
             let admitted = match self.admit(add.ledger, &add.source) {
                 // If not all ledgers were loaded above, we load each one separately, so that one unreadable ledger does
@@ -56,7 +56,7 @@ impl StoreTask {
                     // A comparison is running for the ledger, and this add must not overtake it.
                     Some(queue) => queue.push_back(to_queued(add)),
                     None => {
-                        let last_stored = self.ledgers.get(ledger).and_then(Ledger::last);
+                        let last_stored = self.ledgers.lock().get(ledger).and_then(Ledger::last);
                         if last_stored.is_none_or(|last_stored| last_stored < entries.first()) {
                             // The usual case: a writer appends, so the index need not be read.
                             let nothing_stored = Ok(Vec::new());
@@ -161,12 +161,13 @@ impl StoreTask {
             }
         }
 
+        let mut ledgers = self.ledgers.lock();
         if let Some(confirmed) = confirmed
-            && let Some(ledger) = self.ledgers.get_mut(ledger)
+            && let Some(ledger) = ledgers.get_mut(ledger)
         {
             ledger.gate.on_confirmed(&source, confirmed);
         }
-        self.followers.notify(ledger, &self.ledgers);
+        self.followers.notify(ledger, &ledgers);
     }
 
     /// Fails if the store as a whole refuses these adds, whatever the ledger's gate would decide.
@@ -195,17 +196,17 @@ impl StoreTask {
     async fn find_stored(&mut self, ledger: LedgerId, queue: &Queue) -> Result<Found, Refusal> {
         self.load(ledger).await?;
         let mut stored_at = Found::new();
-        let Some(in_memory) = self.ledgers.get(ledger) else { return Ok(stored_at) };
-
-        let ids = queue.iter().flat_map(Queued::entries).map(Entry::id);
         let mut not_in_memory: Vec<EntryId> = Vec::new();
-        let may_be_stored = |id: &EntryId| in_memory.last().is_some_and(|last| *id <= last);
-        for id in ids.filter(may_be_stored) {
-            match in_memory.find(id) {
-                Some(location) => {
-                    stored_at.insert(id, location);
+        if let Some(in_memory) = self.ledgers.lock().get(ledger) {
+            let ids = queue.iter().flat_map(Queued::entries).map(Entry::id);
+            let may_be_stored = |id: &EntryId| in_memory.last().is_some_and(|last| *id <= last);
+            for id in ids.filter(may_be_stored) {
+                match in_memory.find(id) {
+                    Some(location) => {
+                        stored_at.insert(id, location);
+                    }
+                    None => not_in_memory.push(id),
                 }
-                None => not_in_memory.push(id),
             }
         }
 

@@ -109,7 +109,7 @@ async fn store_serves_and_takes_new_ledgers_while_its_index_is_rebuilt() {
             break;
         }
     }
-    let mut index = world.store.index.clone();
+    let mut index = world.store.contents.clone();
     index.wait_for(Option::is_none).await.unwrap();
     index.wait_for(Option::is_some).await.unwrap();
     let first = world.use_during_rebuild(COUNT).await;

@@ -16,10 +16,10 @@ fn request(ledger: u64, ids: Range<u64>) -> ShortRead {
 impl World {
     /// Returns the records of a short read, or `None` if the store declines.
     async fn locate_short(&self, request: ShortRead) -> Option<Vec<RecordLocation>> {
-        let mut lookup = self.store.locate_short(vec![request]).await.remove(0);
+        let mut lookup = self.store.locate_short([request].into_iter()).remove(0);
         if matches!(lookup, ShortLookup::NotCached) {
             self.store.cache_rows(vec![request]).await.unwrap();
-            lookup = self.store.locate_short(vec![request]).await.remove(0);
+            lookup = self.store.locate_short([request].into_iter()).remove(0);
         }
         let ShortLookup::Found(runs) = lookup else { return None };
         Some(runs.into_iter().map(|run| run.location.unwrap().record).collect())

@@ -223,7 +223,7 @@ impl Model {
         // The store is reopened whenever it finds damage.
         for round in 0..10 {
             self.work(world, random, 10).await;
-            let mut index = world.store.index.clone();
+            let mut index = world.store.contents.clone();
             let reopened = timeout(TIMEOUT, index.wait_for(Option::is_some));
             reopened.await.expect("the store is reopened").unwrap();
             if round % 2 == 0 {
