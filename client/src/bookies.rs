@@ -8,7 +8,8 @@
 //! - a [`range_stream`] reads a range of a ledger, within the limits of [`read_load`];
 //! - a [`recovery_stream`] asks one bookie for each of some entries, as a recovery must.
 //!
-//! The [`registry`] tracks which bookies are running and which have failed recently.
+//! The [`registry`] tracks which bookies are running and which have failed recently, and [`lateness`] runs the timers of
+//! all reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ mod congestion;
 mod connections;
 mod denials;
 mod in_flight;
+mod lateness;
 mod precedence;
 pub(crate) mod push_stream;
 pub(crate) mod range_stream;

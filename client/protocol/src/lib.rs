@@ -112,7 +112,7 @@
 //! falls back to the others. Every replica is verified against its checksum.
 //!
 //! The [`tail`] follows a ledger as it is written. Bookies push confirmed entries to it, and report their
-//! LAC.
+//! LAC. Both follow the same [`policy`] when they choose a replica, and when they leave it.
 //!
 //! # Re-replication
 //! A bookie that was down or slow may have missed entries, and fetches them from other bookies. Its
@@ -189,6 +189,7 @@ pub mod lost;
 pub mod messages;
 pub mod metadata;
 mod placement;
+pub mod policy;
 #[doc(hidden)]
 pub mod prefetch;
 #[rustfmt::skip]

@@ -14,17 +14,16 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
+use crate::policy::Ranking;
 use crate::{BookieId, EntryId, LedgerMetadata, Refusal, RunSlice, Stripes};
 
 pub use actions::{ReaderAction, Request, RequestId, UnreadableEntry};
-pub use latencies::Latencies;
 pub use short::plan_short_read;
 use sources::Sources;
 use span::{Span, Stripe};
 use window::Window;
 
 mod actions;
-mod latencies;
 mod short;
 mod sources;
 mod span;
@@ -63,10 +62,8 @@ pub struct Reader {
 /// Which bookies a [`Reader`] prefers, and how far it reads ahead.
 #[derive(Clone, Debug, Default)]
 pub struct Preferences {
-    /// The bookies to try last.
-    pub unresponsive: Vec<BookieId>,
-    /// The bookies to try first: those in the client's rack.
-    pub near: Vec<BookieId>,
+    /// The order in which the replicas are asked.
+    pub ranking: Ranking,
     /// About how many bytes are requested and not taken by the user. The default is 8 MiB.
     pub window_bytes: Option<u64>,
     /// Restricts the read to the replica at this place: its share of the entries that are not lost.
@@ -85,7 +82,7 @@ impl Reader {
     pub fn new(
         metadata: LedgerMetadata,
         entries: RangeInclusive<EntryId>,
-        Preferences { unresponsive, near, window_bytes, place }: Preferences,
+        Preferences { ranking, window_bytes, place }: Preferences,
     ) -> Self {
         // Short reads are spread over the bookies too.
         let turn = metadata.ledger.get().wrapping_add(entries.start().get());
@@ -93,7 +90,7 @@ impl Reader {
             spans: span::divide(&metadata, &entries, place),
             held: BTreeMap::new(),
             window: Window::new(&metadata, window_bytes.unwrap_or(WINDOW_BYTES)),
-            sources: Sources { unresponsive, near, turn },
+            sources: Sources { ranking, turn },
             requests: BTreeMap::new(),
             metadata,
             last_request: 0,
@@ -126,7 +123,7 @@ impl Reader {
             }
             // Request ids rise. A bookie that was asked first and still lost is slow, so it is tried last from now on.
             if rival < request {
-                self.sources.note_unresponsive(bookie);
+                self.sources.ranking.note_unresponsive(bookie);
             }
         }
         self.forget_if_unused(index, request);
@@ -168,7 +165,7 @@ impl Reader {
     /// after bookies that failed earlier and may be back.
     pub fn on_unresponsive(&mut self, request: RequestId, why: &str) {
         if let Some(outstanding) = self.requests.get(&request) {
-            self.sources.note_unresponsive(outstanding.request.bookie);
+            self.sources.ranking.note_unresponsive(outstanding.request.bookie);
             self.pass_on(request, &Refusal::Unknown(why.to_owned()), |_| true);
         }
     }

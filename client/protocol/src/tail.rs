@@ -1,21 +1,24 @@
 //! The tail: follows a ledger as it is written, and delivers its entries in order until the ledger is
 //! closed.
 //!
-//! The ledger is divided into E *stripes*. PushedStripe r consists of the entries whose write set starts at place
+//! The ledger is divided into E *stripes*. Stripe r consists of the entries whose write set starts at place
 //! r. One bookie of that write set pushes the stripe, preferably not the first: the others also store the
 //! next entry, and so learn sooner that this one is confirmed. If E = Qw, the ledger may be a single stripe instead, so
 //! that its runs are pushed whole.
 //!
 //! Every bookie that pushes reports its last add confirmed. The highest value applies to all stripes.
+//!
+//! A tail never decides that an entry is unreadable. Once the whole write set has failed to push a confirmed entry, it
+//! leaves that entry to a [range read](crate::reader).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::ops::RangeInclusive;
 
-use crate::reader::{Preferences, UnreadableEntry};
-use crate::{BookieId, EntryId, LedgerMetadata, LedgerState, Refusal, RunSlice};
+use crate::policy::Ranking;
+use crate::{BookieId, EntryId, LedgerMetadata, LedgerState, RunSlice};
 
-pub use actions::{TailAction, TailError};
+pub use actions::TailAction;
 
 mod actions;
 
@@ -38,13 +41,8 @@ pub struct Tail {
     confirmed: Option<EntryId>,
     stripes: Vec<PushedStripe>,
     last_stream: StreamId,
-    /// The bookies that could not be reached or were too slow. They are asked last, until they push
-    /// an entry.
-    unresponsive: BTreeSet<BookieId>,
-    /// The bookies that are asked first, unless they are unresponsive.
-    near: Vec<BookieId>,
-    /// [`TailAction::ReadMetadata`] is outstanding.
-    reading_metadata: bool,
+    /// A bookie that could not be reached or was too slow is asked last, until it pushes an entry.
+    ranking: Ranking,
     /// [`TailAction::Retry`] is outstanding.
     pausing: bool,
     ended: bool,
@@ -60,11 +58,6 @@ struct PushedStripe {
     source: StripeSource,
     /// The bookies that have failed to push the next entry since the last backoff.
     tried: BTreeSet<BookieId>,
-    /// The latest refusal of each bookie for the next entry, in the order of arrival.
-    refusals: Vec<(BookieId, Refusal)>,
-    /// The next entry has been awaited for too long. If every bookie fails once more, it is
-    /// unreadable.
-    overdue: bool,
 }
 
 /// The source of a stripe's next entry.
@@ -72,12 +65,7 @@ struct PushedStripe {
 enum StripeSource {
     /// A bookie pushes the stripe, up to the entry `to`.
     Stream { stream: StreamId, bookie: BookieId, to: Option<EntryId> },
-    /// All bookies of the write set have failed. Newer metadata may name others.
-    Exhausted {
-        /// Whether the metadata was requested after the last failure.
-        metadata_requested: bool,
-    },
-    /// All bookies are retried after a backoff.
+    /// All bookies of the write set have failed, and are retried after a backoff.
     Pausing,
     /// The ledger ends before the next entry.
     Ended,
@@ -85,36 +73,11 @@ enum StripeSource {
 
 impl Tail {
     /// Starts following a ledger at entry `from`, which need not exist yet. If the ledger is closed and ends
-    /// before that entry, the tail finishes immediately. It prefers and avoids the same bookies as a range read.
+    /// before that entry, the tail finishes immediately.
     ///
     /// # Panics
     /// Unless `stripes` is the ensemble size (E), or is 1 while the ensemble size equals the write quorum (Qw).
-    pub fn new(
-        metadata: LedgerMetadata,
-        from: EntryId,
-        stripes: usize,
-        Preferences { unresponsive, near, .. }: Preferences,
-    ) -> Self {
-        Self::start(metadata, from, stripes, near, unresponsive.into_iter().collect())
-    }
-
-    /// Starts again at entry `from`, after the caller has ended all streams and requests, and has read the earlier
-    /// entries itself. The new tail knows which entries are confirmed, and which bookies are unresponsive.
-    pub fn resume(self, metadata: LedgerMetadata, from: EntryId) -> Self {
-        assert!(self.next <= from, "entries would be delivered twice");
-        let mut tail =
-            Self::start(metadata, from, self.stripes.len(), self.near, self.unresponsive);
-        tail.note_confirmed(self.confirmed);
-        tail
-    }
-
-    fn start(
-        metadata: LedgerMetadata,
-        from: EntryId,
-        stripes: usize,
-        near: Vec<BookieId>,
-        unresponsive: BTreeSet<BookieId>,
-    ) -> Self {
+    pub fn new(metadata: LedgerMetadata, from: EntryId, stripes: usize, ranking: Ranking) -> Self {
         let replication = metadata.replication;
         assert!(
             stripes == replication.ensemble() || (stripes == 1 && !replication.is_striped()),
@@ -131,17 +94,13 @@ impl Tail {
             held: VecDeque::new(),
             source: StripeSource::Pausing,
             tried: BTreeSet::new(),
-            refusals: Vec::new(),
-            overdue: false,
         };
         let mut tail = Self {
             next: from,
             confirmed: confirmed_by(&metadata),
             stripes: (0..stripes).map(new_stripe).collect(),
             last_stream: 0,
-            unresponsive,
-            near,
-            reading_metadata: false,
+            ranking,
             pausing: false,
             ended: false,
             actions: VecDeque::new(),
@@ -156,6 +115,15 @@ impl Tail {
         tail
     }
 
+    /// Starts again at entry `from`, after the caller has ended all streams and requests, and has read the earlier
+    /// entries itself. The new tail knows which entries are confirmed, and which bookies are unresponsive.
+    pub fn resume(self, metadata: LedgerMetadata, from: EntryId) -> Self {
+        assert!(self.next <= from, "entries would be delivered twice");
+        let mut tail = Self::new(metadata, from, self.stripes.len(), self.ranking);
+        tail.note_confirmed(self.confirmed);
+        tail
+    }
+
     /// Handles verified entries that a stream has pushed.
     pub fn on_entries(&mut self, stream: StreamId, entries: RunSlice) {
         // A stream that was replaced has no source, and is ignored.
@@ -166,20 +134,18 @@ impl Tail {
         // Consecutive entries belong to different stripes, unless there is only one stripe.
         let spans_stripes = stripe_count > 1 && entries.count() > 1;
         if ids.start != self.stripes[stripe].next || spans_stripes {
-            return self.on_failed(stream, &format!("pushed entry {} out of order", ids.start));
+            return self.on_failed(stream);
         }
 
-        self.unresponsive.remove(&bookie);
+        self.ranking.note_responsive(bookie);
         self.note_confirmed(entries.run().last_add_confirmed());
-        let PushedStripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
+        let PushedStripe { next, held, tried, .. } = &mut self.stripes[stripe];
         // The stripe's next entry is `stripe_count` after the last one received, which is `ids.end - 1`.
         *next = EntryId::new(ids.end.get().saturating_add(stripe_count - 1));
         held.push_back(entries);
 
         // The recorded failures concerned the entry that has now arrived.
         tried.clear();
-        refusals.clear();
-        *overdue = false;
 
         self.deliver();
         self.check_stream(stripe);
@@ -192,20 +158,20 @@ impl Tail {
     }
 
     /// Handles a bookie's report that it cannot push an entry.
-    pub fn on_missing(&mut self, stream: StreamId, entry: EntryId, refusal: Refusal) {
+    pub fn on_missing(&mut self, stream: StreamId, entry: EntryId) {
         match self.source_of(stream) {
             Some((stripe, bookie)) if self.stripes[stripe].next == entry => {
-                self.try_next_bookie(stripe, bookie, refusal);
+                self.try_next_bookie(stripe, bookie);
             }
-            _ => self.on_failed(stream, &format!("reported entry {entry} out of order")),
+            _ => self.on_failed(stream),
         }
     }
 
     /// Signals that a stream failed to open, was closed, or violated the protocol.
-    pub fn on_failed(&mut self, stream: StreamId, why: &str) {
+    pub fn on_failed(&mut self, stream: StreamId) {
         let Some((stripe, bookie)) = self.source_of(stream) else { return };
-        self.unresponsive.insert(bookie);
-        self.try_next_bookie(stripe, bookie, Refusal::Unknown(why.to_owned()));
+        self.ranking.note_unresponsive(bookie);
+        self.try_next_bookie(stripe, bookie);
     }
 
     /// Signals that the [awaited entry](Self::awaited_entry) is late. The tail tries another bookie.
@@ -214,14 +180,14 @@ impl Tail {
             && let StripeSource::Stream { stream, bookie, .. } =
                 self.stripes[self.stripe_of(entry)].source
         {
-            self.on_failed(stream, "timed out waiting for the entry");
+            self.on_failed(stream);
 
             // A near bookie (one in the client's rack) is preferred, and so may push all stripes. They all move now,
             // so that the tail does not wait for each to be late.
             for stripe in 0..self.stripes.len() {
                 if let StripeSource::Stream { bookie: source, .. } = self.stripes[stripe].source
                     && source == bookie
-                    && self.near.contains(&bookie)
+                    && self.ranking.near.contains(&bookie)
                 {
                     self.open_stream(stripe);
                 }
@@ -229,15 +195,13 @@ impl Tail {
         }
     }
 
-    /// Handles the ledger's metadata, whether requested or not. It must not be older than any metadata passed
-    /// earlier.
+    /// Handles the ledger's metadata. It must not be older than any metadata passed earlier.
     pub fn on_metadata(&mut self, metadata: LedgerMetadata) {
         if self.ended {
             return;
         }
 
         let old_metadata = mem::replace(&mut self.metadata, metadata);
-        let was_requested = mem::take(&mut self.reading_metadata);
         self.note_confirmed(confirmed_by(&self.metadata));
         self.deliver();
 
@@ -247,44 +211,20 @@ impl Tail {
                 old_metadata.fragment_of(next).ensemble != self.metadata.fragment_of(next).ensemble;
             if has_new_ensemble {
                 self.stripes[stripe].tried.clear();
-                self.stripes[stripe].refusals.clear();
             }
 
             match self.stripes[stripe].source {
                 StripeSource::Stream { .. } => self.check_stream(stripe),
                 // A stripe without a stream tries its new bookies, or ends if the ledger has no more entries for it.
                 _ if has_new_ensemble || self.is_beyond_end(next) => self.open_stream(stripe),
-                // All of the stripe's bookies have failed, and metadata requested after that names no others.
-                StripeSource::Exhausted { metadata_requested: true } if was_requested => {
-                    self.decide_exhausted(stripe)
-                }
-                StripeSource::Exhausted { .. } | StripeSource::Pausing | StripeSource::Ended => {}
+                StripeSource::Pausing | StripeSource::Ended => {}
             }
         }
-
-        // A stripe whose last bookie failed after this metadata was requested needs another request.
-        self.read_metadata();
-    }
-
-    /// Signals that the requested metadata could not be read.
-    ///
-    /// The stripes that waited for it, because all their bookies had failed, retry these bookies after a backoff.
-    pub fn on_metadata_unavailable(&mut self) {
-        self.reading_metadata = false;
-        for stripe in 0..self.stripes.len() {
-            if self.stripes[stripe].source == (StripeSource::Exhausted { metadata_requested: true })
-            {
-                self.pause(stripe);
-            }
-        }
-
-        // A stripe whose last bookie failed during the request still needs a request of its own.
-        self.read_metadata();
     }
 
     /// Signals that the ledger was deleted.
     pub fn on_deleted(&mut self) {
-        self.end(TailAction::Fail(TailError::Deleted));
+        self.end(TailAction::Deleted);
     }
 
     /// Signals that the backoff for [`TailAction::Retry`] has elapsed.
@@ -298,34 +238,18 @@ impl Tail {
         }
     }
 
-    /// Signals that the deadline for the [awaited entry](Self::awaited_entry) has passed.
-    ///
-    /// The tail retries every bookie of the write set once, because earlier timeouts may have been caused by
-    /// the client, and then rereads the metadata. If that does not help, the entry is reported as unreadable.
-    pub fn on_overdue(&mut self) {
-        if let Some(entry) = self.awaited_entry() {
-            let stripe = self.stripe_of(entry);
-            let PushedStripe { tried, overdue, .. } = &mut self.stripes[stripe];
-            // Clearing `tried` makes every bookie eligible again. Repeated calls must not restart that last attempt.
-            if !*overdue {
-                *overdue = true;
-                tried.clear();
-            }
-        }
-    }
-
     /// Replaces the preferred bookies. Stripes that have left them after a failure try them again.
     pub fn on_near(&mut self, near: Vec<BookieId>) {
-        self.unresponsive.retain(|bookie| !near.contains(bookie));
-        self.near = near;
+        self.ranking.unresponsive.retain(|bookie| !near.contains(bookie));
+        self.ranking.near = near;
 
         for stripe in 0..self.stripes.len() {
             let PushedStripe { next, source, tried, .. } = &self.stripes[stripe];
-            let has_far_source = matches!(source, StripeSource::Stream { bookie, .. } if !self.near.contains(bookie));
+            let has_far_source = matches!(source, StripeSource::Stream { bookie, .. } if !self.ranking.near.contains(bookie));
             // A stripe stays where it is if some bookies have already failed to push its next entry.
             if has_far_source
                 && tried.is_empty()
-                && self.write_set(*next).any(|bookie| self.near.contains(&bookie))
+                && self.write_set(*next).any(|bookie| self.ranking.near.contains(&bookie))
             {
                 self.open_stream(stripe);
             }
@@ -334,6 +258,11 @@ impl Tail {
 
     /// Returns the next action, if there is one.
     pub fn next_action(&mut self) -> Option<TailAction> {
+        if let Some(backlog) = self.backlog()
+            && self.stripes[self.stripe_of(*backlog.start())].source == StripeSource::Pausing
+        {
+            self.end(TailAction::ReadRange(*backlog.end()));
+        }
         self.actions.pop_front()
     }
 
@@ -355,7 +284,7 @@ impl Tail {
         // The bookies that may lag cannot be their own witnesses. The last arm rules out every bookie, because no
         // witness is needed then. Nor does a closed ledger need one; only such a ledger has an entry count.
         let is_ruled_out = |bookie: &BookieId| match &self.stripes[..] {
-            _ if self.is_pushed_from_near() => self.near.contains(bookie),
+            _ if self.is_pushed_from_near() => self.ranking.near.contains(bookie),
             [PushedStripe { source: StripeSource::Stream { bookie: only, .. }, .. }] => {
                 bookie == only
             }
@@ -368,15 +297,15 @@ impl Tail {
         let ensemble = self.metadata.last_fragment().ensemble.iter();
         let mut witnesses: Vec<_> =
             ensemble.filter(|bookie| !is_ruled_out(bookie)).copied().collect();
-        witnesses.sort_by_key(|bookie| self.unresponsive.contains(bookie));
+        witnesses.sort_by_key(|bookie| self.ranking.unresponsive.contains(bookie));
         witnesses
     }
 
     /// Returns whether only near bookies push, although the ensemble has others.
     fn is_pushed_from_near(&self) -> bool {
-        let is_far = |bookie: &BookieId| !self.near.contains(bookie);
+        let is_far = |bookie: &BookieId| !self.ranking.near.contains(bookie);
         let has_far_source = |stripe: &PushedStripe| matches!(&stripe.source, StripeSource::Stream { bookie, .. } if is_far(bookie));
-        !self.near.is_empty()
+        !self.ranking.near.is_empty()
             && !self.stripes.iter().any(has_far_source)
             && self.metadata.last_fragment().ensemble.iter().any(is_far)
     }
@@ -387,23 +316,25 @@ impl Tail {
         usize::try_from(entry.get() % self.stripes.len() as u64).unwrap_or(0)
     }
 
-    /// Returns the bookie that pushes a stripe, if another is likely to take over: one that has not failed, or any, if
-    /// all that have failed are running again.
-    pub fn replaceable_source(
-        &self,
-        stripe: usize,
-        is_running: impl Fn(BookieId) -> bool,
-    ) -> Option<BookieId> {
-        let PushedStripe { next, source: StripeSource::Stream { bookie, .. }, tried, .. } =
-            &self.stripes[stripe]
-        else {
-            return None;
+    /// Returns the bookie that pushes a stripe.
+    pub fn source_of_stripe(&self, stripe: usize) -> Option<BookieId> {
+        match self.stripes[stripe].source {
+            StripeSource::Stream { bookie, .. } => Some(bookie),
+            StripeSource::Pausing | StripeSource::Ended => None,
+        }
+    }
+
+    /// Returns whether another bookie is likely to take over a stripe: one that has not failed, or any, if all that have
+    /// failed are running again.
+    pub fn has_spare_source(&self, stripe: usize, is_running: impl Fn(BookieId) -> bool) -> bool {
+        let PushedStripe { next, tried, .. } = &self.stripes[stripe];
+        let source = self.source_of_stripe(stripe);
+        let others = || {
+            self.write_set(*next).filter(|other| Some(*other) != source && !tried.contains(other))
         };
-        let others =
-            || self.write_set(*next).filter(|other| other != bookie && !tried.contains(other));
-        let has_spare = others().any(|other| !self.unresponsive.contains(&other));
+        let has_responsive = others().any(|other| !self.ranking.unresponsive.contains(&other));
         let have_all_returned = others().next().is_some() && others().all(is_running);
-        (has_spare || have_all_returned).then_some(*bookie)
+        has_responsive || have_all_returned
     }
 
     /// Returns the stripe and the bookie of a stream, or `None` if the stream was replaced.
@@ -483,11 +414,9 @@ impl Tail {
         let informed_last = if is_single_stripe { None } else { write_set.peek().copied() };
         let untried = write_set.filter(|bookie| !tried.contains(bookie));
 
-        // `false` sorts first, so responsiveness matters most, then nearness, and then being informed early.
-        let best = untried.min_by_key(|bookie| {
-            let is_far = !self.near.contains(bookie);
-            (self.unresponsive.contains(bookie), is_far, Some(*bookie) == informed_last)
-        });
+        // Among equally good bookies, one that is informed early wins, because `false` sorts first.
+        let best = untried
+            .min_by_key(|bookie| (self.ranking.rank(*bookie), Some(*bookie) == informed_last));
 
         self.stripes[stripe].source = if self.is_beyond_end(from) {
             StripeSource::Ended
@@ -498,74 +427,21 @@ impl Tail {
             self.actions.push_back(TailAction::OpenStream { stream, bookie, stripe, from, to });
             StripeSource::Stream { stream, bookie, to }
         } else {
-            StripeSource::Exhausted { metadata_requested: false }
+            // One backoff serves all stripes.
+            if !mem::replace(&mut self.pausing, true) {
+                self.actions.push_back(TailAction::Retry);
+            }
+            StripeSource::Pausing
         };
-
-        // This requests the metadata only if a stripe has no bookie left to try.
-        self.read_metadata();
     }
 
     /// Notes that a bookie cannot push the next entry of a stripe, and tries another one.
-    fn try_next_bookie(&mut self, stripe: usize, bookie: BookieId, refusal: Refusal) {
-        let PushedStripe { tried, refusals, .. } = &mut self.stripes[stripe];
-        tried.insert(bookie);
-        refusals.retain(|(other, _)| *other != bookie);
-        refusals.push((bookie, refusal));
+    fn try_next_bookie(&mut self, stripe: usize, bookie: BookieId) {
+        self.stripes[stripe].tried.insert(bookie);
         self.open_stream(stripe);
     }
 
-    /// Requests the metadata if all bookies of a stripe have failed.
-    ///
-    /// Newer metadata may name other bookies. One request is in flight at a time, and serves all such stripes.
-    fn read_metadata(&mut self) {
-        if self.reading_metadata || self.ended {
-            return;
-        }
-
-        for stripe in &mut self.stripes {
-            if let StripeSource::Exhausted { metadata_requested } = &mut stripe.source {
-                *metadata_requested = true;
-                self.reading_metadata = true;
-            }
-        }
-
-        // The flag is set only if the loop has found such a stripe.
-        if self.reading_metadata {
-            self.actions.push_back(TailAction::ReadMetadata);
-        }
-    }
-
-    /// Decides whether the next entry of a stripe is unreadable, after its whole write set has
-    /// failed and the metadata names no other bookies.
-    ///
-    /// If the entry is unreadable, the tail fails. Otherwise the stripe retries after a backoff.
-    fn decide_exhausted(&mut self, stripe: usize) {
-        let PushedStripe { next, tried, refusals, overdue, .. } = &self.stripes[stripe];
-        let is_definite =
-            |refusal: &Refusal| matches!(refusal, Refusal::Absent | Refusal::Corrupt(_));
-
-        // After the entry's deadline, every bookie gets one more attempt: see `on_overdue`.
-        let has_failed_last_attempt =
-            *overdue && self.write_set(*next).all(|bookie| tried.contains(&bookie));
-
-        // With only definite refusals there is nothing to wait for.
-        if has_failed_last_attempt || refusals.iter().all(|(_, refusal)| is_definite(refusal)) {
-            let unreadable = UnreadableEntry { entry: *next, refusals: refusals.clone() };
-            self.end(TailAction::Fail(unreadable.into()));
-        } else {
-            self.pause(stripe);
-        }
-    }
-
-    fn pause(&mut self, stripe: usize) {
-        self.stripes[stripe].source = StripeSource::Pausing;
-        if !self.pausing {
-            self.pausing = true;
-            self.actions.push_back(TailAction::Retry);
-        }
-    }
-
-    /// Ends the tail with `final_action`, which is `Done` or `Fail`. Only the first call has an effect.
+    /// Ends the tail with its last action. Only the first call has an effect.
     fn end(&mut self, final_action: TailAction) {
         if self.ended {
             return;

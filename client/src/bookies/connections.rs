@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_protocol::messages::{Ends, Fence, FenceStatus, GetEnds, Refused, kind};
-use inkfast_protocol::reader::{Latencies, Preferences};
+use inkfast_protocol::policy::{Latencies, Ranking};
 use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
@@ -184,12 +184,12 @@ impl Connections {
     }
 
     /// Returns which of some bookies every kind of read prefers and avoids.
-    pub(crate) fn preferences(&self, bookies: &[BookieId]) -> Preferences {
+    pub(crate) fn ranking(&self, bookies: &[BookieId]) -> Ranking {
         let down = self.registry().down(bookies);
         let mut unresponsive = self.read_load().slow(bookies);
         unresponsive.retain(|bookie| !down.contains(bookie));
         unresponsive.extend(down);
-        Preferences { unresponsive, near: self.registry().near(bookies), ..Preferences::default() }
+        Ranking { unresponsive, near: self.registry().near(bookies) }
     }
 
     /// Notes how long a short request has waited for a bookie.

@@ -1,30 +1,27 @@
 //! One request of a range read: a push stream with a last entry, whose credit is never renewed.
 //!
-//! A request waits for a slot in its bookie's [window](super::read_load). Two stall timers watch it. The short one
-//! restarts whenever the bookie sends this client anything, so neither that wait nor a busy bookie causes a timeout.
-//! The long one restarts only with the request's own progress, because a bookie serves other requests while one disk
-//! hangs. With shorter timeouts, the same two timers decide when to *hedge*: to ask another bookie too.
+//! A request waits for a slot in its bookie's [window](super::read_load). The policy's [`Wait`] decides when it has
+//! failed, and when to *hedge*: to ask another bookie too. Whatever the bookie sends this client ends its silence, so
+//! neither the wait for a slot nor a busy bookie causes a timeout.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use inkfast_protocol::messages::{OpenPush, kind};
+use inkfast_protocol::policy::{Limits, Wait};
 use inkfast_protocol::reader::{Request, RequestId};
 use inkfast_protocol::{LedgerIdentity, Refusal, RunSlice};
 use inkfast_wire::sync::Mutex;
-use inkfast_wire::{Frame, FrameReceiver, StallTimer, Stream, until_stalled};
+use inkfast_wire::{Frame, FrameReceiver, Stream, until_stalled};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant};
 
 use super::congestion::CongestionDetector;
 use super::connections::{Connections, no_response, unreachable};
+use super::lateness::Expiry;
 use super::push_stream::{PushEvent, StripeDecoder, notice_interval_ms};
 use super::read_load::ReadWindow;
-
-/// How many times longer a bookie may be silent once a request has met congestion. A full link drops packets, and a
-/// stream stalls until they are repeated. A timeout would discard the part of an entry that has arrived.
-const CONGESTED_SILENCE_FACTOR: u32 = 4;
 
 pub(crate) enum RangeEvent {
     /// The next entries. Their checksum holds.
@@ -51,16 +48,9 @@ pub(crate) struct RangeStream {
     began: Instant,
     /// When the request got its slot, or last received entries. It is none while the request is queued.
     progressed_at: watch::Sender<Option<Instant>>,
-    /// When the request last received a part of a frame. It is `began` until then.
-    partial_at: Mutex<Instant>,
+    /// When the request last received a part of a frame.
+    partial_at: Mutex<Option<Instant>>,
     partial_bytes: Arc<AtomicUsize>,
-}
-
-/// When a timer expires if nothing more arrives, and its timeout. The earlier expiry is the lesser one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Expiry {
-    at: Instant,
-    timeout: Duration,
 }
 
 impl RangeStream {
@@ -84,7 +74,7 @@ impl RangeStream {
             began: Instant::now(),
             // `None` means that the request has no slot yet.
             progressed_at: watch::Sender::new(None),
-            partial_at: Mutex::new(Instant::now()),
+            partial_at: Mutex::default(),
             partial_bytes: Arc::default(),
         }
     }
@@ -169,7 +159,7 @@ impl RangeStream {
                 congestion.on_received(&receiver);
                 self.partial_bytes.store(receiver.partial_bytes(), Ordering::Relaxed);
                 if !receiver.is_between_frames() {
-                    *self.partial_at.lock() = Instant::now();
+                    *self.partial_at.lock() = Some(Instant::now());
                 }
             }
 
@@ -241,53 +231,23 @@ impl RangeStream {
         }
     }
 
-    /// Returns when the request fails.
     fn failure(&self) -> Expiry {
-        let deadlines = self.connections.deadlines();
-        let transit_time = self.connections.read_transit_time(self.request.bookie);
         let link_progressed_at = self.window.congested_at().filter(|at| *at > self.began);
-        let expiry = |timeout, since| self.expiry(timeout, transit_time, since, link_progressed_at);
-
-        let factor = if link_progressed_at.is_some() { CONGESTED_SILENCE_FACTOR } else { 1 };
-        let silence = expiry(deadlines.read.saturating_mul(factor), self.heard_at());
-        // A queued request waits for the requests that have the slots, and their waits are limited.
-        let Some(progressed_at) = *self.progressed_at.borrow() else { return silence };
-        let received_at = progressed_at.max(*self.partial_at.lock());
-        silence.min(expiry(deadlines.quorum.max(deadlines.read), received_at))
+        self.connections.failure(self.request.bookie, self.wait(), link_progressed_at)
     }
 
-    /// Returns when the request is late: the bookie has sent nothing for the hedging delay, or no whole entry for the
-    /// read deadline. Link progress is no excuse here, because the slow link may be that of the bookie.
     fn lateness(&self) -> Expiry {
-        let read_deadline = self.connections.deadlines().read;
-        let mut hedging_delay = self.hedging_delay;
-        let mut transit_time = Duration::ZERO;
-        // On the client's own full link, a lost packet or the queue outlasts the hedging delay, and a hedge would only
-        // take bandwidth from the other requests.
-        if self.connections.read_load().is_own_link_full() {
-            hedging_delay = read_deadline;
-            transit_time = self.connections.read_transit_time(self.request.bookie);
+        let limits = Limits { silence: self.hedging_delay, ..self.connections.read_limits() };
+        self.connections.lateness(self.request.bookie, self.wait(), limits)
+    }
+
+    fn wait(&self) -> Wait {
+        Wait {
+            // Silence from before this request does not count.
+            heard_at: self.began.max(self.window.heard_at()).into(),
+            progressed_at: self.progressed_at.borrow().map(Instant::into_std),
+            partial_at: self.partial_at.lock().map(Instant::into_std),
         }
-
-        let silence = self.expiry(hedging_delay, transit_time, self.heard_at(), None);
-        let Some(progressed_at) = *self.progressed_at.borrow() else { return silence };
-        silence.min(self.expiry(read_deadline, transit_time, progressed_at, None))
-    }
-
-    /// Returns when the bookie last sent anything for any request. Silence from before this request does not count.
-    fn heard_at(&self) -> Instant {
-        self.began.max(self.window.heard_at())
-    }
-
-    fn expiry(
-        &self,
-        timeout: Duration,
-        transit_time: Duration,
-        progressed_at: Instant,
-        link_progressed_at: Option<Instant>,
-    ) -> Expiry {
-        let timer = StallTimer::start(timeout.saturating_add(transit_time), progressed_at);
-        Expiry { at: self.connections.clock().expires_at(timer, link_progressed_at), timeout }
     }
 
     async fn report(&self, event: RangeEvent) {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use inkfast_protocol::BookieId;
-use inkfast_protocol::reader::Latencies;
+use inkfast_protocol::policy::Latencies;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant};

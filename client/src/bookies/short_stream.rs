@@ -9,13 +9,14 @@ use std::mem;
 use std::pin::pin;
 
 use inkfast_protocol::messages::{ShortRead, ShortResponse, decode_run, kind};
+use inkfast_protocol::policy::Wait;
 use inkfast_protocol::{BookieId, EntryId, Run, RunSlice};
 use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream, let_others_run};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep};
 
-use super::HEDGING_DELAY;
 use super::connections::{Connections, WeakConnections, no_response};
+use super::lateness::Expiry;
 use super::recovery_stream::slice_of;
 use super::short_queues::{Queued, Waiting};
 
@@ -66,9 +67,9 @@ impl Connections {
         Some(response)
     }
 
-    /// Returns after how long a short read is late.
-    fn short_read_timeout(&self, bookie: BookieId) -> Duration {
-        HEDGING_DELAY.min(self.deadlines().read) + self.read_transit_time(bookie)
+    /// Returns when a short read is late. Responses to other reads do not count, because a range read may do better.
+    fn short_read_lateness(&self, bookie: BookieId, sent_at: Instant) -> Expiry {
+        self.lateness(bookie, Wait::sent(sent_at.into()), self.read_limits())
     }
 }
 
@@ -82,7 +83,9 @@ async fn run(
     let Stream { mut sender, mut receiver } = open(&client.upgrade()?, bookie, ledger).await?;
     let mut outstanding = Outstanding::default();
     let mut used_at = Instant::now();
-    let mut check = pin!(sleep(client.upgrade()?.short_read_timeout(bookie)));
+    // No read is late sooner, so a read need not set this timer.
+    let check_interval = client.upgrade()?.read_limits().silence;
+    let mut check = pin!(sleep(check_interval));
     loop {
         tokio::select! {
             biased;
@@ -100,29 +103,30 @@ async fn run(
                     let_others_run().await;
                 }
             }
-            () = &mut check => {
-                let connections = client.upgrade()?;
-                let timeout = connections.short_read_timeout(bookie);
-                match outstanding.oldest() {
-                    Some(sent_at) if connections.clock().has_passed(sent_at, timeout) => {
+            () = &mut check => match outstanding.oldest() {
+                Some(sent_at) => {
+                    let connections = client.upgrade()?;
+                    let lateness = connections.short_read_lateness(bookie, sent_at);
+                    if lateness.at <= Instant::now() {
                         connections.note_read_latency(bookie, sent_at.elapsed());
-                        connections.on_late_read(bookie, &no_response(timeout));
+                        connections.on_late_read(bookie, &no_response(lateness.timeout));
                         return None;
                     }
-                    None if used_at.elapsed() >= IDLE_TIMEOUT => {
-                        sender.finish();
-                        return Some(());
-                    }
-                    Some(_) => check.as_mut().reset(Instant::now() + timeout / 8),
-                    None => check.as_mut().reset(Instant::now() + timeout),
+                    check.as_mut().reset(lateness.at);
                 }
-            }
+                None if used_at.elapsed() >= IDLE_TIMEOUT => {
+                    sender.finish();
+                    return Some(());
+                }
+                None => check.as_mut().reset(Instant::now() + check_interval),
+            },
         }
     }
 }
 
 async fn open(connections: &Connections, bookie: BookieId, ledger: u64) -> Option<Stream> {
-    let timeout = connections.short_read_timeout(bookie);
+    let now = Instant::now();
+    let timeout = connections.short_read_lateness(bookie, now).at - now;
     let opened = connections.within(timeout, connections.open_reads(bookie, ledger)).await;
     opened.inspect_err(|refusal| connections.on_late_read(bookie, refusal)).ok()
 }

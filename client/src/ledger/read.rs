@@ -3,13 +3,14 @@
 //! A [`LedgerReader`] tracks the ledger's metadata and its last add confirmed. There are three ways to get entries: a
 //! [`short`] read asks for a few confirmed ones at once, a [`range`] read requests any number of them from the bookies in
 //! turn, and a [`tail`] has the bookies push entries as they are written. [`open_end`] finds where a read of an open
-//! ledger ends. All of them begin with the same [preferences](crate::bookies::Connections::preferences) among the replicas.
+//! ledger ends. All of them follow the protocol's [policy](inkfast_protocol::policy), and only a range read reports an
+//! entry as unreadable.
 //!
 //! # The path of a read
 //! 1. [`LedgerReader::read`] tries a short read, on the caller's task. The protocol's `plan_short_read` chooses the
 //!    replicas, and each request joins the client's lasting stream to its bookie (`bookies/short_stream.rs`).
-//! 2. The bookie takes the requests that arrive together as a batch (`service/short_reads.rs`). One command to the store
-//!    checks their ledgers and locates their entries (`store/short_reads.rs`).
+//! 2. The bookie takes the requests that arrive together as a batch (`service/short_reads.rs`). One lookup in memory
+//!    checks the ledger of each, and locates its entries (`store/short_reads.rs`).
 //! 3. It reads what is in memory on the same thread, and responds. One other thread waits for all that the disk must
 //!    fetch (`journal/reader/resident.rs`).
 //! 4. The stream's task verifies the entries, and wakes the caller.

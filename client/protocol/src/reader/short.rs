@@ -4,9 +4,8 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
-use super::Preferences;
-use super::sources::rank;
 use crate::messages::ShortRead;
+use crate::policy::Ranking;
 use crate::{BookieId, EntryId, LedgerMetadata, Stripes};
 
 /// Returns few requests that together return each of some entries once. Returns `None` if the entries are in several
@@ -17,7 +16,7 @@ use crate::{BookieId, EntryId, LedgerMetadata, Stripes};
 pub fn plan_short_read(
     metadata: &LedgerMetadata,
     entries: RangeInclusive<EntryId>,
-    Preferences { unresponsive, near, .. }: &Preferences,
+    ranking: &Ranking,
     turn: u64,
 ) -> Option<SmallVec<(BookieId, ShortRead), 2>> {
     let (first, last) = entries.into_inner();
@@ -37,7 +36,7 @@ pub fn plan_short_read(
         // The later a place is in the write set, the more of the following entries it has.
         let write_set = replication.write_set(if period == 1 { turn } else { entry });
         let (_, place) = write_set.enumerate().min_by_key(|(index, place)| {
-            (rank(unresponsive, near, fragment.ensemble[*place]), usize::MAX - index)
+            (ranking.rank(fragment.ensemble[*place]), usize::MAX - index)
         })?;
         let mask = Stripes::of_place(replication, place).mask() & !requested_mask;
         requested_mask |= mask;

@@ -3,16 +3,13 @@
 use std::cmp::Reverse;
 
 use super::span::Span;
+use crate::policy::Ranking;
 use crate::{BookieId, EntryId, LedgerMetadata};
 
 /// Which bookies a read prefers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Sources {
-    /// The unresponsive bookies, ordered by their latest failure. They are tried in this order, and only after
-    /// all others.
-    pub(super) unresponsive: Vec<BookieId>,
-    /// The bookies that are tried first, unless they are unresponsive.
-    pub(super) near: Vec<BookieId>,
+    pub(super) ranking: Ranking,
     /// Selects among equally good bookies.
     pub(super) turn: u64,
 }
@@ -26,11 +23,6 @@ struct UnassignedStripe {
 }
 
 impl Sources {
-    pub(super) fn note_unresponsive(&mut self, bookie: BookieId) {
-        self.unresponsive.retain(|other| *other != bookie);
-        self.unresponsive.push(bookie);
-    }
-
     /// Groups stripes of a span into few requests. Returns the bookie and the stripes of each request.
     ///
     /// A stripe is identified by its next entry. A stripe whose bookies were all tried gets no request.
@@ -86,7 +78,7 @@ impl Sources {
         let write_set = replication.write_set(rotation).map(|place| ensemble[place]);
         let mut untried: Vec<_> = write_set.filter(|bookie| !stripe.has_tried(*bookie)).collect();
 
-        let rank = |bookie: &BookieId| rank(&self.unresponsive, &self.near, *bookie);
+        let rank = |bookie: &BookieId| self.ranking.rank(*bookie);
         let best_rank = untried.iter().map(rank).min();
         untried.retain(|bookie| Some(rank(bookie)) == best_rank);
         untried
@@ -98,16 +90,6 @@ impl UnassignedStripe {
     fn can_join(&self, bookie: BookieId, next_limit: u64) -> bool {
         self.next < next_limit && self.candidates.contains(&bookie)
     }
-}
-
-/// Orders the bookies of a read: a responsive one comes first, and among those a near one.
-pub(super) fn rank(
-    unresponsive: &[BookieId],
-    near: &[BookieId],
-    bookie: BookieId,
-) -> impl Ord + Copy + use<> {
-    // A responsive bookie has no position, and `None` sorts first.
-    (unresponsive.iter().position(|other| *other == bookie), !near.contains(&bookie))
 }
 
 /// Chooses a bookie for the first stripe that starts below `next_limit`: the candidate that can serve the most stripes

@@ -1,9 +1,8 @@
-//! The tail's actions and errors.
+//! The tail's actions.
 
 use super::StreamId;
 #[cfg(doc)]
 use super::Tail;
-use crate::reader::UnreadableEntry;
 use crate::{BookieId, EntryId, RunSlice};
 
 /// An action that the tail's caller must execute.
@@ -24,23 +23,13 @@ pub enum TailAction {
     },
     /// Deliver entries to the user.
     Deliver(RunSlice),
-    /// Read the metadata, and call [`Tail::on_metadata`]. The read must begin after this action.
-    ReadMetadata,
     /// Call [`Tail::on_retry`] after a backoff.
     Retry,
     /// The ledger is closed, and all its entries are delivered. This is the last action.
     Done,
-    /// The tail has failed. This is the last action.
-    Fail(TailError),
-}
-
-/// An error that stops a tail before the end of its ledger.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum TailError {
-    /// No bookie could return a confirmed entry.
-    #[error(transparent)]
-    Unreadable(#[from] UnreadableEntry),
-    /// The ledger was deleted.
-    #[error("the ledger was deleted")]
+    /// No bookie pushes the next entry, although it is confirmed. Read the entries up to this one as a range, and then
+    /// [`resume`](Tail::resume). This is the last action.
+    ReadRange(EntryId),
+    /// The ledger was deleted. This is the last action.
     Deleted,
 }

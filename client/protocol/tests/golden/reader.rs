@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use goldenscript::{Command, Context};
+use inkfast_protocol::policy::Ranking;
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, RequestId};
 use inkfast_protocol::{EntryId, RunSlice};
 
@@ -67,8 +68,11 @@ impl goldenscript::Runner for Runner {
                 let entries = EntryId::new(*first)..=EntryId::new(*last);
                 let [unresponsive, near] =
                     [down, near].map(|it| it.iter().map(|it| it.0).collect());
-                let preferences =
-                    Preferences { unresponsive, near, place: *place, window_bytes: None };
+                let preferences = Preferences {
+                    ranking: Ranking { unresponsive, near },
+                    place: *place,
+                    window_bytes: None,
+                };
                 self.reader =
                     Some(Reader::new(self.metastore.metadata.clone(), entries, preferences));
             }

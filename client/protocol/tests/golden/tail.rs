@@ -9,7 +9,7 @@ use inkfast_protocol::EntryId;
 use inkfast_protocol::tail::{StreamId, Tail, TailAction};
 
 use crate::fixtures::{entry, run};
-use crate::format::{RefusalArg, delivery, entry_or_none, with_short_names};
+use crate::format::{delivery, entry_or_none, with_short_names};
 use crate::metastore::{Metastore, Response};
 
 #[derive(Default)]
@@ -45,19 +45,12 @@ pub(crate) enum Input {
     /// A bookie reports an entry as confirmed.
     Confirmed(u64),
     /// A bookie cannot push an entry.
-    Missing {
-        entry: u64,
-        #[arg(key)]
-        why: RefusalArg,
-    },
+    Missing(u64),
     /// The streams of some stripes fail.
     Fail(Vec<usize>),
     /// The awaited entry is late.
     Late,
     Retry,
-    Overdue,
-    /// The metadata cannot be read.
-    Unavailable,
     /// The ledger was deleted.
     Deleted,
     /// A command for the metastore.
@@ -94,23 +87,21 @@ impl goldenscript::Runner for Runner {
                 return Ok(format!("witnesses: [{}]", names.join(" ")));
             }
             Input::Confirmed(entry) => self.tail()?.on_confirmed(EntryId::new(*entry)),
-            Input::Missing { entry, why } => {
+            Input::Missing(entry) => {
                 let stream = self.stream_of(*entry)?;
-                self.tail()?.on_missing(stream, EntryId::new(*entry), why.0.clone());
+                self.tail()?.on_missing(stream, EntryId::new(*entry));
             }
             Input::Fail(stripes) => {
                 let mut out = String::new();
                 for stripe in stripes {
                     let stream = *self.streams.get(stripe).ok_or("no such stripe")?;
-                    self.tail()?.on_failed(stream, "no answer");
+                    self.tail()?.on_failed(stream);
                     out += &self.actions();
                 }
                 return Ok(out);
             }
             Input::Late => self.tail()?.on_late(),
             Input::Retry => self.tail()?.on_retry(),
-            Input::Overdue => self.tail()?.on_overdue(),
-            Input::Unavailable => self.tail()?.on_metadata_unavailable(),
             Input::Deleted => self.tail()?.on_deleted(),
             Input::Metastore(command) => match self.metastore.run(command)? {
                 Response::Metadata(_, metadata) => self.tail()?.on_metadata(metadata),
@@ -142,10 +133,10 @@ impl Runner {
                     format!("stream {stream}: {bookie} pushes stripe {stripe} from {from}{to}\n")
                 }
                 TailAction::Deliver(entries) => delivery(&entries),
-                TailAction::ReadMetadata => "read the metadata\n".to_owned(),
                 TailAction::Retry => "retry later\n".to_owned(),
                 TailAction::Done => "done\n".to_owned(),
-                TailAction::Fail(error) => format!("fail: {}\n", with_short_names(&error)),
+                TailAction::ReadRange(last) => format!("read a range up to {last}\n"),
+                TailAction::Deleted => "fail: the ledger was deleted\n".to_owned(),
             };
         }
         let awaited_entry = self.tail.as_ref().and_then(Tail::awaited_entry);

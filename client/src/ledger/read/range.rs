@@ -174,16 +174,13 @@ async fn try_read(
 
 /// Returns which bookies a read prefers and avoids, and how far it reads ahead.
 fn preferences(reader: &LedgerReader, metadata: &LedgerMetadata) -> Preferences {
-    let mut preferences = reader.connections.preferences(&Vec::from_iter(metadata.bookies()));
-    preferences.window_bytes = reader.window_bytes;
+    let mut ranking = reader.connections.ranking(&Vec::from_iter(metadata.bookies()));
+    let Some((place, fetching_bookie)) = reader.replica else {
+        return Preferences { ranking, window_bytes: reader.window_bytes, place: None };
+    };
     // A bookie that fetches its missing replica needs only the entries of its place, and avoids asking itself.
-    if let Some((place, fetching_bookie)) = reader.replica {
-        preferences.unresponsive.retain(|bookie| *bookie != fetching_bookie);
-        preferences.unresponsive.push(fetching_bookie);
-        preferences.window_bytes = Some(REPLICA_WINDOW_BYTES);
-        preferences.place = Some(place);
-    }
-    preferences
+    ranking.note_unresponsive(fetching_bookie);
+    Preferences { ranking, window_bytes: Some(REPLICA_WINDOW_BYTES), place: Some(place) }
 }
 
 /// Makes sure that an entry is confirmed. Asks the bookies only if that is not known.

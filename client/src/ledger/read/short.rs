@@ -34,9 +34,8 @@ impl LedgerReader {
                 return None;
             }
             let metadata = &known.metadata.value;
-            let preferences = self.connections.preferences(&metadata.fragment_of(last).ensemble);
-            let requests =
-                plan_short_read(metadata, entries.start..=last, &preferences, known.turn)?;
+            let ranking = self.connections.ranking(&metadata.fragment_of(last).ensemble);
+            let requests = plan_short_read(metadata, entries.start..=last, &ranking, known.turn)?;
             Some((requests, expected_bytes, known.turn))
         })?;
         let bytes_each = expected_bytes / requests.len() as u64;

@@ -1,13 +1,9 @@
-//! A tail's flow-control credit and timeout for one stripe.
+//! A tail's flow-control credit for one stripe.
 
 use tokio::sync::watch;
-use tokio::time::Duration;
 
-/// The longest time that a late bookie gets before another one is tried. The time begins with the
-/// read deadline and doubles: under load, or over a slow link, another bookie would be late too.
-pub(super) const LATENESS_MAX: Duration = Duration::from_secs(8);
-
-/// How much the bookie that serves a stripe may push, and how long its next entry may take.
+/// How much the bookie that serves a stripe may push.
+#[derive(Default)]
 pub(super) struct StripeFlow {
     /// The bytes that were granted to the stream in all. The stream ends when this is dropped.
     granted: watch::Sender<u64>,
@@ -16,24 +12,9 @@ pub(super) struct StripeFlow {
     credit: i64,
     /// The bytes that came, on this stream or an earlier one, and that the user has not taken.
     untaken: i64,
-    /// How long the next entry may take before another bookie is tried.
-    lateness: Duration,
-    /// Whether a silent bookie may be left before that. Doing so once in a while repairs the fault of one bookie. Doing it
-    /// again and again would only add to an overload.
-    may_change_quickly: bool,
 }
 
 impl StripeFlow {
-    pub(super) fn new(lateness: Duration) -> Self {
-        Self {
-            granted: watch::Sender::new(0),
-            credit: 0,
-            untaken: 0,
-            lateness,
-            may_change_quickly: true,
-        }
-    }
-
     /// Begins another stream, and ends the previous one. `limit` is how many bytes of the stripe
     /// may wait for the user.
     pub(super) fn begin_stream(&mut self, limit: i64) -> watch::Receiver<u64> {
@@ -44,15 +25,6 @@ impl StripeFlow {
 
     pub(super) const fn has_credit(&self) -> bool {
         self.credit > 0
-    }
-
-    pub(super) const fn lateness(&self) -> Duration {
-        self.lateness
-    }
-
-    /// Returns whether the next bookie would get no more time than this one.
-    pub(super) fn has_longest_lateness(&self) -> bool {
-        self.lateness >= LATENESS_MAX
     }
 
     /// Notes that the bookie has pushed an entry.
@@ -75,29 +47,6 @@ impl StripeFlow {
             self.granted.send_modify(|granted| *granted += free);
         }
     }
-
-    pub(super) const fn may_change_quickly(&self) -> bool {
-        self.may_change_quickly
-    }
-
-    pub(super) const fn allow_quick_change(&mut self) {
-        self.may_change_quickly = true;
-    }
-
-    pub(super) const fn on_quick_change(&mut self) {
-        self.may_change_quickly = false;
-    }
-
-    /// Notes that the next entry is late: the next bookie gets more time.
-    pub(super) fn on_late(&mut self) {
-        self.lateness = (self.lateness * 2).min(LATENESS_MAX);
-    }
-
-    /// Notes how long an entry took that was waited for. The next one gets twice that, and at least
-    /// `least`.
-    pub(super) fn on_arrival(&mut self, took: Duration, least: Duration) {
-        self.lateness = (took * 2).min(LATENESS_MAX).max(least);
-    }
 }
 
 #[cfg(test)]
@@ -109,7 +58,7 @@ mod tests {
 
     #[test]
     fn credit_bounds_what_waits_for_the_user_and_never_runs_out_for_good() {
-        let mut stripe = StripeFlow::new(Duration::ZERO);
+        let mut stripe = StripeFlow::default();
         let mut granted = stripe.begin_stream(LIMIT);
         let mut pushed = 0;
         let mut random = fastrand::Rng::with_seed(7);
@@ -132,26 +81,5 @@ mod tests {
             stripe.grant(LIMIT);
             assert!(stripe.untaken > 0 || pushed < *granted.borrow(), "nothing more can come");
         }
-    }
-
-    #[test]
-    fn a_slow_link_gets_the_time_that_it_needs() {
-        let least = Duration::from_secs(1);
-        let needed = Duration::from_secs(6);
-        let mut stripe = StripeFlow::new(least);
-        let mut times_late = 0;
-        for _ in 0..10 {
-            let mut took = Duration::ZERO;
-            while stripe.lateness < needed {
-                // The part of the entry that has come is thrown away.
-                took += stripe.lateness;
-                stripe.on_late();
-                times_late += 1;
-                assert!(times_late <= 3, "another bookie is tried too often");
-            }
-            stripe.on_arrival(took + needed, least);
-        }
-        stripe.on_arrival(Duration::ZERO, least);
-        assert_eq!(stripe.lateness, least);
     }
 }

@@ -6,16 +6,16 @@
 //! A tail that is far behind reads its backlog as a range, which spreads the load over the disks of all replicas, and
 //! reads the stripes of a bookie together. For example, a tail starts 40 MiB behind. One bookie pushes 4 MiB, and gets no further credit, so that no entry is sent
 //! twice. A range read fetches the other 36 MiB. Then a bookie pushes again, and if the writer is still far ahead, this
-//! repeats.
+//! repeats. A range read also takes over if no bookie pushes a confirmed entry, and decides whether that is unreadable.
 
 use std::collections::VecDeque;
-use std::mem;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::subscription::Subscription;
 use inkfast_protocol::messages::OpenPush;
-use inkfast_protocol::tail::{Tail, TailAction, TailError};
+use inkfast_protocol::policy::Patience;
+use inkfast_protocol::tail::{Tail, TailAction};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerId, MetadataVersion, Refusal, RunSlice, Stripes,
     VersionedLedger,
@@ -51,7 +51,7 @@ const EVENTS_MAX: usize = 16;
 /// The backoff after all bookies of an entry have failed.
 const TAIL_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 /// How often a tail returns to the bookies in its rack, if it has left them and they have caught up. A stripe also gets
-/// one quick change of its bookie in this time.
+/// one early change of its bookie in this time.
 const NEAR_INTERVAL: Duration = Duration::from_secs(10);
 
 impl LedgerReader {
@@ -111,23 +111,8 @@ impl LedgerReader {
 
 /// Delivers the entries until the ledger is closed, and reports those that are lost.
 async fn deliver_to_end(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Error> {
-    // An admin may accept a loss while the tail runs, so this is checked again after an unreadable entry.
-    let has_losses = || !reader.metadata().lost_entries().is_empty();
-    if !has_losses() {
-        match follow(reader, delivery).await {
-            Err(Error::Unreadable { .. }) if has_losses() => {}
-            // One stripe may fail while the others are still behind. Deliver all entries before the unreadable
-            // one first, and only then the error.
-            Err(Error::Unreadable { ledger, lost }) => {
-                if let Some(last) = lost.entry.previous()
-                    && delivery.next() <= last
-                {
-                    range::read(reader, last, delivery).await?;
-                }
-                return Err(Error::Unreadable { ledger, lost });
-            }
-            ended => return ended,
-        }
+    if reader.metadata().lost_entries().is_empty() {
+        return follow(reader, delivery).await;
     }
 
     // The ledger has lost entries, so it is closed. Continue with a range read, which reports the losses.
@@ -138,42 +123,61 @@ async fn deliver_to_end(reader: &LedgerReader, delivery: &mut Delivery) -> Resul
     }
 }
 
-/// Delivers the entries up to the end of the ledger: from push streams, and from range reads while it is far behind.
+/// Delivers the entries up to the end of the ledger: from push streams, and from range reads where those do not suffice.
 async fn follow(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Error> {
-    let mut earlier_tail = None;
+    let mut earlier = None;
     loop {
         let mut allowance = reader.connections.read_budget().for_tail(CREDIT_BYTES);
-        let driver = TailDriver::new(reader.clone(), delivery.next(), earlier_tail);
-        let Stopped::FarBehind { tail, last_confirmed } =
-            driver.run(delivery, &mut allowance).await?
-        else {
-            return Ok(());
-        };
-        drop(allowance);
-        earlier_tail = Some(*tail);
+        let mut driver = TailDriver::new(reader.clone(), delivery.next(), earlier);
+        let outcome = driver.run(delivery, &mut allowance).await;
+        // This ends the streams. Entries that they still push would otherwise wait in the connection, which others
+        // share, until the user has taken everything.
+        let (ready, experience) = driver.stop();
+        delivery.send_all(ready).await;
+        let Stopped::BeforeBacklog { last } = outcome? else { return Ok(()) };
 
-        reader.note_confirmed(Some(last_confirmed));
-        let mut backlog_reader = reader.clone().without_patience();
-        backlog_reader.window_bytes = Some(CREDIT_BYTES);
+        drop(allowance);
+        earlier = Some(experience);
         // The future is boxed, because most tails never need its memory.
-        match Box::pin(range::read(&backlog_reader, last_confirmed, delivery)).await {
-            Ok(()) => {}
-            Err(error @ Error::EntriesLost { .. }) => return Err(error),
-            // A tail waits where a read fails, for example for the metastore. So the push streams take over, and report
-            // any lasting error. They use up their credit before the next range read, so this loop cannot spin.
-            Err(error) => {
-                tracing::debug!(ledger = %reader.id(), %error, "failed to read backlog, resuming the tail");
-            }
-        }
+        Box::pin(read_backlog(reader, last, delivery)).await?;
     }
 }
 
-/// Why a driver has stopped, after handing over all entries that it has received.
+/// Reads the confirmed entries up to `last` as a range. Returns `Ok` if the tail is to continue from where that has ended.
+async fn read_backlog(
+    reader: &LedgerReader,
+    last: EntryId,
+    delivery: &mut Delivery,
+) -> Result<(), Error> {
+    reader.note_confirmed(Some(last));
+    let mut backlog_reader = reader.clone();
+    backlog_reader.window_bytes = Some(CREDIT_BYTES);
+    match range::read(&backlog_reader, last, delivery).await {
+        Err(Error::LedgerNotFound(ledger)) => Err(Error::LedgerDeleted(ledger)),
+        // A tail waits for the metastore without a deadline. The read has waited for its own, so this does not spin.
+        Err(error) if error.is_metastore_unavailable() => {
+            tracing::debug!(ledger = %reader.id(), %error, "failed to read backlog, resuming the tail");
+            Ok(())
+        }
+        // An admin has closed the ledger at an earlier entry meanwhile.
+        Err(Error::BeyondEnd { .. }) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Why a driver has stopped.
 enum Stopped {
     /// The ledger is closed, and has no further entry.
     AtEnd,
-    /// The entries up to `last_confirmed` are to be read as a range. Then `tail` resumes.
-    FarBehind { tail: Box<Tail>, last_confirmed: EntryId },
+    /// The confirmed entries up to `last` are to be read as a range.
+    BeforeBacklog { last: EntryId },
+}
+
+/// What a tail has learned about its bookies and its link. Without it, the tail would wait for an unresponsive bookie
+/// again after each range read, and fall behind again meanwhile.
+struct Experience {
+    tail: Tail,
+    patience: Vec<Patience>,
 }
 
 struct TailDriver {
@@ -184,12 +188,12 @@ struct TailDriver {
     version: MetadataVersion,
     metadata_watch: Subscription<VersionedLedger>,
     stripes: Vec<StripeFlow>,
+    /// How long each stripe's bookie may take.
+    patience: Vec<Patience>,
     /// The sender that each stream clones to report its events.
     event: mpsc::Sender<PushEvents>,
     events: mpsc::Receiver<PushEvents>,
     requests: FuturesUnordered<BoxFuture<'static, Response>>,
-    /// Whether the tail waits for the metadata that it has asked for.
-    is_reading_metadata: bool,
     /// Whether the metastore is being asked to confirm a bookie's denial.
     is_confirming_denial: bool,
     /// Entries that the user has not taken yet.
@@ -208,20 +212,17 @@ struct TailDriver {
 
 /// An answer of the metastore, or of the bookies of the last ensemble.
 enum Response {
-    Metadata(Result<VersionedLedger, Error>),
     LastConfirmed(Result<(), Error>),
     Permission(Result<(), Error>),
     Near(Vec<BookieId>),
 }
 
 impl TailDriver {
-    fn new(reader: LedgerReader, first_entry: EntryId, earlier_tail: Option<Tail>) -> Self {
+    fn new(reader: LedgerReader, first_entry: EntryId, earlier: Option<Experience>) -> Self {
         // The cached metadata may be stale. That is fine, because the watch reports any newer version.
         let VersionedLedger { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
-        let preferences = reader.connections.preferences(&Vec::from_iter(metadata.bookies()));
         let (event, events) = mpsc::channel(EVENTS_MAX);
-        let late_after = reader.connections.deadlines().read;
         let replication = metadata.replication;
 
         // Without striping, one bookie can push all entries, while a second one, the witness, reveals whether it lags.
@@ -229,15 +230,18 @@ impl TailDriver {
         let has_single_source =
             !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
         let stripe_count = if has_single_source { 1 } else { replication.ensemble() };
-        let tail = match earlier_tail {
-            // A new tail would wait for an unresponsive bookie again, and fall behind again meanwhile.
-            Some(tail) => tail.resume(metadata, first_entry),
-            None => Tail::new(metadata, first_entry, stripe_count, preferences),
+        let (tail, patience) = match earlier {
+            Some(Experience { tail, patience }) => (tail.resume(metadata, first_entry), patience),
+            None => {
+                let ranking = reader.connections.ranking(&Vec::from_iter(metadata.bookies()));
+                let patience = vec![Patience::new(reader.connections.read_limits()); stripe_count];
+                (Tail::new(metadata, first_entry, stripe_count, ranking), patience)
+            }
         };
-        let stripes = (0..stripe_count).map(|_| StripeFlow::new(late_after));
         Self {
             metadata_watch: reader.connections.catalog().subscribe_to_ledger(ledger),
-            stripes: stripes.collect(),
+            stripes: (0..stripe_count).map(|_| StripeFlow::default()).collect(),
+            patience,
             near_at: Instant::now() + NEAR_INTERVAL,
             witness: Witness::default(),
             estimator: BacklogEstimator::default(),
@@ -248,7 +252,6 @@ impl TailDriver {
             event,
             events,
             requests: FuturesUnordered::new(),
-            is_reading_metadata: false,
             is_confirming_denial: false,
             ready: VecDeque::new(),
             awaits_demand: false,
@@ -259,28 +262,23 @@ impl TailDriver {
         }
     }
 
-    /// Follows the ledger until its end is delivered, the tail is far behind, or the user drops the stream.
+    /// Follows the ledger until its end has arrived, a range read has to take over, or the user drops the stream.
     async fn run(
-        mut self,
+        &mut self,
         delivery: &mut Delivery,
         allowance: &mut ReadAllowance,
     ) -> Result<Stopped, Error> {
         loop {
             if let Some(outcome) = self.run_actions(allowance) {
-                let ready = mem::take(&mut self.ready);
-                // This ends the streams. Entries that they still push would otherwise wait in the
-                // connection, which others share, until the user has taken everything.
-                drop(self);
-                delivery.send_all(ready).await;
-                return outcome.map(|()| Stopped::AtEnd);
+                return outcome;
             }
 
             let lacks_credit = |entry| !self.stripes[self.tail.stripe_of(entry)].has_credit();
             let is_drained = self.ready.is_empty()
                 && !self.awaits_demand
                 && self.tail.awaited_entry().is_some_and(lacks_credit);
-            if is_drained && let Some(last_confirmed) = self.end_of_large_backlog() {
-                return Ok(Stopped::FarBehind { tail: Box::new(self.tail), last_confirmed });
+            if is_drained && let Some(last) = self.end_of_large_backlog() {
+                return Ok(Stopped::BeforeBacklog { last });
             }
 
             // The witness is another bookie, whose last add confirmed reveals whether the pushing bookies lag.
@@ -303,9 +301,7 @@ impl TailDriver {
                     self.awaits_demand = false;
                     self.grant_credit(allowance);
                 }
-                // Pause the watch while the tail waits for a metadata read, because the watch may return an older
-                // version than the tail has asked for.
-                changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
+                changed = self.metadata_watch.next() => {
                     self.on_metadata(changed.map_err(Error::from))?;
                 }
                 Some(response) = self.requests.next() => self.on_response(response)?,
@@ -314,8 +310,13 @@ impl TailDriver {
         }
     }
 
+    /// Ends the streams. Returns the entries that the user has not taken, and what the next driver needs.
+    fn stop(self) -> (VecDeque<RunSlice>, Experience) {
+        (self.ready, Experience { tail: self.tail, patience: self.patience })
+    }
+
     /// Carries out the actions of the protocol's tail. Returns the outcome if it has ended.
-    fn run_actions(&mut self, allowance: &ReadAllowance) -> Option<Result<(), Error>> {
+    fn run_actions(&mut self, allowance: &ReadAllowance) -> Option<Result<Stopped, Error>> {
         let ledger = self.ledger;
         while let Some(action) = self.tail.next_action() {
             tracing::trace!(%ledger, ?action);
@@ -340,24 +341,12 @@ impl TailDriver {
                     self.estimator.on_received(entries.count(), entries.encoded_bytes());
                     self.ready.push_back(entries);
                 }
-                TailAction::ReadMetadata => {
-                    self.is_reading_metadata = true;
-                    let catalog = self.reader.connections.catalog().clone();
-                    let read = async move {
-                        Response::Metadata(catalog.ledger(ledger).await.map_err(Error::from))
-                    };
-                    self.requests.push(Box::pin(read));
-                }
                 TailAction::Retry => {
                     self.retry_at = Some(Instant::now() + self.backoff.next_delay())
                 }
-                TailAction::Done => return Some(Ok(())),
-                TailAction::Fail(TailError::Unreadable(lost)) => {
-                    return Some(Err(Error::Unreadable { ledger, lost }));
-                }
-                TailAction::Fail(TailError::Deleted) => {
-                    return Some(Err(Error::LedgerDeleted(ledger)));
-                }
+                TailAction::Done => return Some(Ok(Stopped::AtEnd)),
+                TailAction::ReadRange(last) => return Some(Ok(Stopped::BeforeBacklog { last })),
+                TailAction::Deleted => return Some(Err(Error::LedgerDeleted(ledger))),
             }
         }
         None
@@ -412,7 +401,7 @@ impl TailDriver {
                         let cause = Cause::refusal(bookie, &refusal);
                         warn_once!(self.reader.connections, cause, log, %ledger, %bookie, address, %entry, %refusal, "replica unreadable");
                     }
-                    self.tail.on_missing(stream, entry, refusal);
+                    self.tail.on_missing(stream, entry);
                 }
                 PushEvent::Ended(refusal) => {
                     tracing::debug!(%ledger, %bookie, %refusal, "push stream closed");
@@ -423,7 +412,7 @@ impl TailDriver {
                             async move { Response::Permission(reader.confirm_denial().await) };
                         self.requests.push(Box::pin(confirm));
                     }
-                    self.tail.on_failed(stream, &refusal.to_string());
+                    self.tail.on_failed(stream);
                 }
             }
         }
@@ -434,7 +423,9 @@ impl TailDriver {
     fn prefer_near(&mut self) {
         if self.near_at <= self.quiet_since {
             self.near_at = self.quiet_since + NEAR_INTERVAL;
-            self.stripes.iter_mut().for_each(StripeFlow::allow_quick_change);
+            for patience in &mut self.patience {
+                patience.renew();
+            }
             let reader = self.reader.clone();
             self.requests
                 .push(Box::pin(async move { Response::Near(reader.caught_up_near().await) }));
@@ -470,25 +461,6 @@ impl TailDriver {
     fn on_response(&mut self, response: Response) -> Result<(), Error> {
         let ledger = self.ledger;
         match response {
-            Response::Metadata(read) => {
-                self.is_reading_metadata = false;
-                match read.and_then(|metadata| self.check_and_cache(metadata)) {
-                    // The tail is waiting for this response, so pass it on even though the metadata is unchanged.
-                    Ok(metadata) if metadata.version == self.version => {
-                        self.tail.on_metadata(metadata.value);
-                    }
-                    // Metadata that is older than the tail's counts as no response.
-                    Ok(metadata) if metadata.version < self.version => {
-                        self.tail.on_metadata_unavailable();
-                    }
-                    Err(error) if error.is_metastore_unavailable() => {
-                        tracing::debug!(%ledger, %error, "failed to read metadata, using the cached version");
-                        self.tail.on_metadata_unavailable();
-                    }
-                    // Newer metadata and all other errors are handled as if the watch had reported them.
-                    read => return self.on_metadata(read),
-                }
-            }
             Response::Near(near) => self.tail.on_near(near),
             Response::Permission(outcome) => {
                 self.is_confirming_denial = false;

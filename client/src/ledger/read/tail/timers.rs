@@ -1,18 +1,15 @@
-//! Decides when a tail has waited long enough for a bookie.
+//! The timers of a tail.
 //!
 //! Once any bookie has reported an entry as confirmed, a source that does not deliver it is late, whether it is dead, has
-//! a slow disk or lags behind the writer. If it sends nothing, it is left after the hedging delay of range reads. If the
-//! link may be the cause, it gets the [lateness](crate::ledger::read::stripe::StripeFlow::lateness) of its stripe: a second
-//! or more.
+//! a slow disk or lags behind the writer. The policy's [`Wait`] says when, within the limits of the stripe's
+//! [`Patience`](inkfast_protocol::policy::Patience).
 
-use inkfast_protocol::EntryId;
-use inkfast_wire::StallTimer;
+use inkfast_protocol::policy::Wait;
+use inkfast_protocol::{BookieId, EntryId};
 use tokio::time::{Duration, Instant};
 
 use super::{Response, TailDriver};
-use crate::bookies::HEDGING_DELAY;
 use crate::bookies::push_stream::notice_interval_ms;
-use crate::ledger::read::stripe::LATENESS_MAX;
 
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
 /// that push may have lost the connection to the writer.
@@ -26,22 +23,16 @@ pub(super) struct Awaited {
     entry: EntryId,
     stripe: usize,
     since: Instant,
-    /// When its stripe last received a part of a frame. It is `since` until then.
-    partial_at: Instant,
-    /// When the wait for the current bookie began, or was last extended.
-    asked_at: Instant,
+    /// The wait for the current bookie.
+    wait: Wait,
     /// When to check whether that bookie is late.
-    late_at: Instant,
-    /// When this `quorum` deadline expires, the whole write set is asked once more.
-    overdue: StallTimer,
-    /// When the responses of the ensemble last waited for the link, as of the last alarm.
-    link_progressed_at: Option<Instant>,
+    check_at: Instant,
 }
 
 impl TailDriver {
     /// Returns when the next timer ends.
     pub(super) fn alarm_at(&self) -> Instant {
-        let awaited = self.awaited.map(|awaited| awaited.late_at.min(awaited.overdue_at()));
+        let awaited = self.awaited.map(|awaited| awaited.check_at);
         let due = self.retry_at.into_iter().chain(awaited);
         due.fold(self.quiet_since + QUIET, Instant::min)
     }
@@ -54,21 +45,10 @@ impl TailDriver {
             self.tail.on_retry();
         }
 
-        self.note_link_progress();
-
-        // If the entry is late, another bookie is tried. If it is overdue, its whole write set is asked once more.
-        if let Some(awaited) = &mut self.awaited {
-            if awaited.overdue_at() <= now {
-                // Restart both timers, so that the entry does not also count as late: if this process was suspended,
-                // the entry may be among the queued events.
-                let quorum = self.reader.connections.deadlines().quorum;
-                // The next restart must leave each bookie the time to become late.
-                awaited.overdue = StallTimer::start(quorum.max(2 * LATENESS_MAX), now);
-                awaited.restart(now);
-                self.tail.on_overdue();
-            } else if awaited.late_at <= now {
-                self.change_bookie_if_late(now);
-            }
+        if let Some(awaited) = self.awaited
+            && awaited.check_at <= now
+        {
+            self.change_bookie_if_late(awaited, now);
         }
 
         // The pushing bookies may have lost the connection to the writer, so ask all for their last add confirmed.
@@ -81,70 +61,42 @@ impl TailDriver {
         }
     }
 
-    fn change_bookie_if_late(&mut self, now: Instant) {
-        let Some(mut awaited) = self.awaited else { return };
-        let silence_max = self.silence_max(&awaited, now);
-        let stripe = &mut self.stripes[awaited.stripe];
-        let is_quick = silence_max < stripe.lateness();
-
-        awaited.late_at = awaited.asked_at + silence_max.min(stripe.lateness());
-        if awaited.late_at <= now {
-            if is_quick {
-                stripe.on_quick_change()
-            } else {
-                stripe.on_late()
-            }
-            awaited.restart(now);
+    fn change_bookie_if_late(&mut self, mut awaited: Awaited, now: Instant) {
+        let Some(bookie) = self.tail.source_of_stripe(awaited.stripe) else { return };
+        let has_faster_source = self.has_faster_source(&awaited, bookie, now);
+        let patience = &mut self.patience[awaited.stripe];
+        let limits = patience.limits(has_faster_source);
+        let lateness = self.reader.connections.lateness(bookie, awaited.wait, limits);
+        awaited.check_at = lateness.at;
+        self.awaited = Some(awaited);
+        if lateness.at <= now {
+            patience.on_late(lateness.timeout);
             self.tail.on_late();
         }
-        self.awaited = Some(awaited);
     }
 
-    /// Returns how long the awaited entry's bookie may send nothing. There is no such limit if the link may be slow, or if
-    /// no other bookie is likely to do better.
-    fn silence_max(&self, awaited: &Awaited, now: Instant) -> Duration {
+    /// Returns whether another bookie is likely to do better than a silent one. That is not so if the link may be slow.
+    fn has_faster_source(&self, awaited: &Awaited, bookie: BookieId, now: Instant) -> bool {
         let connections = &self.reader.connections;
         let was_congested =
             connections.any_link_progressed_at().is_some_and(|at| now - at < SLOW_LINK_MEMORY);
-        let is_link_slow = awaited.partial_at > awaited.since || was_congested;
-        let is_running = |bookie| connections.registry().is_responsive(bookie);
-        let source = self.tail.replaceable_source(awaited.stripe, is_running);
+        let is_link_slow = awaited.wait.partial_at.is_some() || was_congested;
         // The transit time is zero until the bookie is connected.
-        let transit_time =
-            source.map_or(Duration::ZERO, |bookie| connections.read_transit_time(bookie));
-        if is_link_slow
-            || transit_time.is_zero()
-            || !self.stripes[awaited.stripe].may_change_quickly()
-        {
-            return Duration::MAX;
-        }
-        HEDGING_DELAY + transit_time
-    }
-
-    /// Keeps the awaited entry from becoming overdue, and so unreadable, while it may be waiting for the link.
-    fn note_link_progress(&mut self) {
-        let Some(awaited) = &mut self.awaited else { return };
-        for bookie in &self.reader.metadata().fragment_of(awaited.entry).ensemble {
-            let progressed_at = self.reader.connections.link_progressed_at(*bookie);
-            awaited.link_progressed_at = awaited.link_progressed_at.max(progressed_at);
-        }
-        // Each change of the bookie begins the entry again, so its parts are progress only on a full link.
-        if let Some(link_progressed_at) = awaited.link_progressed_at {
-            awaited.overdue.on_progress(awaited.partial_at.min(link_progressed_at));
-        }
+        let is_connected = !connections.read_transit_time(bookie).is_zero();
+        let is_running = |bookie| connections.registry().is_responsive(bookie);
+        !is_link_slow && is_connected && self.tail.has_spare_source(awaited.stripe, is_running)
     }
 
     /// Stays with a bookie that is sending the awaited entry, if trying others has not helped.
-    ///
-    /// An entry of 16 MiB takes 27 s at 5 Mbit/s. The slow link may be the bookie's, so the tail changes bookies after
-    /// 1 s, 2 s and 4 s. From then on, it leaves only a bookie that sends nothing for 8 s.
     pub(super) fn on_partial(&mut self, stripe: usize) {
         if let Some(awaited) = &mut self.awaited
             && awaited.stripe == stripe
         {
-            awaited.partial_at = Instant::now();
-            if self.stripes[stripe].has_longest_lateness() {
-                awaited.asked_at = Instant::now();
+            let now = Instant::now();
+            awaited.wait.heard_at = now.into();
+            awaited.wait.partial_at = Some(now.into());
+            if self.patience[stripe].is_longest() {
+                awaited.restart(now);
             }
         }
     }
@@ -165,8 +117,7 @@ impl TailDriver {
             && Some(arrived.entry) != needed_entry
         {
             // The time that this entry took determines how long the stripe's next entry may take.
-            let lateness_min = self.reader.connections.deadlines().read;
-            self.stripes[arrived.stripe].on_arrival(arrived.since.elapsed(), lateness_min);
+            self.patience[arrived.stripe].on_arrival(arrived.since.elapsed());
         }
 
         let now = Instant::now();
@@ -174,17 +125,14 @@ impl TailDriver {
             entry,
             stripe: self.tail.stripe_of(entry),
             since: now,
-            partial_at: now,
-            asked_at: now,
-            late_at: now + self.silence_min(),
-            overdue: StallTimer::start(self.reader.connections.deadlines().quorum, now),
-            link_progressed_at: None,
+            wait: Wait::sent(now.into()),
+            check_at: now + self.silence_min(),
         });
     }
 
     /// Returns the shortest time after which any bookie is late.
     fn silence_min(&self) -> Duration {
-        HEDGING_DELAY.min(self.reader.connections.deadlines().read)
+        self.reader.connections.read_limits().silence
     }
 
     /// Gives a busy bookie more time for the awaited entry. Another bookie would have to queue the read again.
@@ -193,27 +141,25 @@ impl TailDriver {
             && awaited.stripe == stripe
             && awaited.since.elapsed() < self.reader.connections.deadlines().quorum
         {
-            awaited.asked_at = Instant::now();
+            awaited.restart(Instant::now());
         }
     }
 
     /// Notes that a stripe gets another stream from an entry on. Returns how often its bookie has to say that it is busy.
     pub(super) fn on_new_stream(&mut self, from: EntryId) -> u32 {
+        let silence_min = self.silence_min();
         if let Some(awaited) = self.awaited.as_mut().filter(|awaited| awaited.entry == from) {
-            awaited.restart(Instant::now());
+            let now = Instant::now();
+            awaited.restart(now);
+            awaited.check_at = now + silence_min;
         }
-        notice_interval_ms(self.silence_min())
+        notice_interval_ms(silence_min)
     }
 }
 
 impl Awaited {
-    fn overdue_at(&self) -> Instant {
-        self.overdue.expires_at(self.link_progressed_at)
-    }
-
-    /// Begins the wait for a bookie.
+    /// Gives the bookie its whole time again.
     fn restart(&mut self, now: Instant) {
-        self.asked_at = now;
-        self.late_at = now + HEDGING_DELAY;
+        self.wait = Wait { partial_at: self.wait.partial_at, ..Wait::sent(now.into()) };
     }
 }
