@@ -65,7 +65,10 @@ impl Runtime for BurstRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        cfg_select! {
+            unix => crate::socket::wrap(socket),
+            _ => TokioRuntime.wrap_udp_socket(socket),
+        }
     }
 
     fn now(&self) -> Instant {

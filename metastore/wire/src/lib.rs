@@ -173,7 +173,6 @@ mod pem_file;
 mod proto;
 mod quic_config;
 mod rate_limiter;
-mod receive_buffer;
 mod refusals;
 mod remote;
 mod renewal;
@@ -181,6 +180,8 @@ mod resolver;
 mod send_turns;
 mod serve;
 mod silence;
+#[cfg(unix)]
+mod socket;
 mod source_ports;
 mod stall;
 mod stored_certificate;

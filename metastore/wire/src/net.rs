@@ -12,7 +12,6 @@ use quinn::udp::UdpSocketState;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::bursts::BurstRuntime;
-use crate::receive_buffer::WithSmallBuffer;
 
 /// The requested size of a socket's send and receive buffers. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -135,8 +134,7 @@ fn bind_os(address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
             );
         });
     }
-    let socket = quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)?;
-    Ok(Arc::new(WithSmallBuffer(socket)))
+    quinn::Runtime::wrap_udp_socket(&BurstRuntime, socket)
 }
 
 /// Opens a socket. One that is bound to all IPv6 addresses reaches IPv4 peers as well.
