@@ -222,7 +222,8 @@ pub struct Deadlines {
     ///
     /// Appends to a ledger fail 3 s later: in that time, the writer asks the metastore whether it was fenced.
     /// Appends to a log fail at most 6 s later, which includes trying a new ledger and determining the outcome
-    /// of the records. Reads and tails wait as long for an entry that is confirmed.
+    /// of the records. A read waits as long for an entry that is confirmed, and so does a tail once it has tried
+    /// each replica.
     pub quorum: Duration,
     /// The timeout for a writer to close a ledger. The wait of its last records for a slow link does not count.
     /// Default: 60 s.

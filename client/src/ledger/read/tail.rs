@@ -133,7 +133,9 @@ async fn follow(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Er
         // This ends the streams. Entries that they still push would otherwise wait in the connection, which others
         // share, until the user has taken everything.
         let (ready, experience) = driver.stop();
-        delivery.send_all(ready).await;
+        if !outcome.as_ref().is_err_and(Error::is_permission_denied) {
+            delivery.send_all(ready).await;
+        }
         let Stopped::BeforeBacklog { last } = outcome? else { return Ok(()) };
 
         drop(allowance);
@@ -178,6 +180,7 @@ enum Stopped {
 struct Experience {
     tail: Tail,
     patience: Vec<Patience>,
+    near_at: Instant,
 }
 
 struct TailDriver {
@@ -230,19 +233,24 @@ impl TailDriver {
         let has_single_source =
             !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
         let stripe_count = if has_single_source { 1 } else { replication.ensemble() };
-        let (tail, patience) = match earlier {
-            Some(Experience { tail, patience }) => (tail.resume(metadata, first_entry), patience),
+        let Experience { tail, patience, near_at } = match earlier {
+            Some(earlier) => {
+                Experience { tail: earlier.tail.resume(metadata, first_entry), ..earlier }
+            }
             None => {
                 let ranking = reader.connections.ranking(&Vec::from_iter(metadata.bookies()));
-                let patience = vec![Patience::new(reader.connections.read_limits()); stripe_count];
-                (Tail::new(metadata, first_entry, stripe_count, ranking), patience)
+                Experience {
+                    tail: Tail::new(metadata, first_entry, stripe_count, ranking),
+                    patience: vec![Patience::new(reader.connections.read_limits()); stripe_count],
+                    near_at: Instant::now() + NEAR_INTERVAL,
+                }
             }
         };
         Self {
             metadata_watch: reader.connections.catalog().subscribe_to_ledger(ledger),
             stripes: (0..stripe_count).map(|_| StripeFlow::default()).collect(),
             patience,
-            near_at: Instant::now() + NEAR_INTERVAL,
+            near_at,
             witness: Witness::default(),
             estimator: BacklogEstimator::default(),
             tail,
@@ -312,7 +320,7 @@ impl TailDriver {
 
     /// Ends the streams. Returns the entries that the user has not taken, and what the next driver needs.
     fn stop(self) -> (VecDeque<RunSlice>, Experience) {
-        (self.ready, Experience { tail: self.tail, patience: self.patience })
+        (self.ready, Experience { tail: self.tail, patience: self.patience, near_at: self.near_at })
     }
 
     /// Carries out the actions of the protocol's tail. Returns the outcome if it has ended.
