@@ -311,6 +311,9 @@ impl Client {
     /// [`Deadlines::recovery`](crate::Deadlines::recovery) (60 s by default), the call fails with
     /// [`Error::NotRecovered`], which names the missing bookies. It is safe to retry.
     ///
+    /// A client has at most 128 recoveries and takeovers in progress. Further ones wait, and that time counts towards
+    /// their deadline only while none succeeds. So you can recover thousands of ledgers at once.
+    ///
     /// ```
     /// use inkfast::Error;
     /// use inkfast::ledger::{CreateOptions, LedgerState};
@@ -336,8 +339,10 @@ impl Client {
     /// # }
     /// ```
     pub async fn recover_ledger(&self, ledger: LedgerId) -> Result<LedgerReader, Error> {
-        let recovery = recover::recover(&self.bookies, ledger, recover::Terms::default());
-        let recovered = self.runtime().run(recovery).await;
+        // The recovery has its own task, so that a caller that stops polling does not keep its turn from the others.
+        let recovery =
+            recover::recover_in_turn(self.bookies.clone(), Arc::clone(&self.takeovers), ledger);
+        let recovered = self.runtime().run_in_task(recovery).await;
         Ok(self.reader(self.verify_absence(recovered).await?))
     }
 

@@ -1,5 +1,5 @@
 //! Limits the takeovers that a client has in progress. When a process fails, its standby would otherwise overload the
-//! servers with thousands, until all of them time out.
+//! servers with thousands, until all of them time out. The recovery of a plain ledger counts as a takeover.
 
 use std::sync::Arc;
 use std::time::Duration;

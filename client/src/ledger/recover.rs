@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures::future::{Fuse, FusedFuture, FutureExt};
 use inkfast_catalog::METASTORE_BACKOFF;
@@ -23,7 +24,7 @@ use inkfast_catalog::access::{Right, Subject};
 use inkfast_metastore::Condition;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState, Places, VersionedLedger};
-use inkfast_wire::{Backoff, StallTimer, until_stalled};
+use inkfast_wire::{Backoff, StallTimer, Window, until_stalled};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -65,6 +66,38 @@ pub(crate) enum Goal {
     Fenced,
     #[default]
     Closed,
+}
+
+/// Like [`recover`], once the recovery has a [`Turn`] of the client's window.
+pub(crate) async fn recover_in_turn(
+    bookies: Bookies,
+    window: Arc<Window>,
+    ledger: LedgerId,
+) -> Result<VersionedLedger, Error> {
+    let connections = bookies.connections();
+    let deadline = connections.deadlines().recovery;
+
+    // Programs also open closed ledgers with this call. That needs no bookie, so it must not wait behind recoveries.
+    if window.is_full() {
+        let timer = StallTimer::start(deadline, Instant::now());
+        let metadata = StoredMetadata { connections, ledger, timer };
+        let known = Box::pin(metadata.read()).await?;
+        if known.value.entry_count().is_some() {
+            return Ok(known);
+        }
+    }
+
+    let Some(mut turn) = Turn::within(&window, deadline).await else {
+        let what = format!(
+            "recovering ledger {ledger} ({deadline:?}): the client's earlier recoveries make no progress; try again"
+        );
+        return Err(Error::TimedOut { what });
+    };
+    // The future is boxed, so that a recovery is small while it waits for its turn.
+    let terms = Terms { turn: Some(&mut turn), ..Terms::default() };
+    let recovered = Box::pin(recover(&bookies, ledger, terms)).await?;
+    turn.finish();
+    Ok(recovered)
 }
 
 /// Recovers a ledger unless it is already closed, and returns its versioned metadata. Requests to unresponsive

@@ -28,8 +28,8 @@ const LEASE_MIN: Duration = Duration::from_millis(500);
 
 /// A takeover, returned by [`Log::take_over`]. It starts when it is awaited.
 ///
-/// A client has at most 128 takeovers and campaigns in progress. Further ones wait, and that time counts towards their
-/// deadline only while none succeeds.
+/// A client has at most 128 takeovers, campaigns and recoveries in progress. Further ones wait, and that time counts
+/// towards their deadline only while none succeeds.
 ///
 /// To take over only when the leader has failed, use [`Log::campaign`].
 ///

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::Error;
-use inkfast::ledger::{LedgerId, LedgerState};
+use inkfast::ledger::{CreateOptions, LedgerId, LedgerState, LedgerWriter};
 use inkfast_catalog::access::{ALL_CLIENTS, Grant};
 use tokio::time::sleep;
 
@@ -397,6 +397,55 @@ fn a_burst_that_waits_for_the_metastore_holds_up_no_open_writer() {
                 slowest
             }));
             assert!(slowest < Duration::from_secs(1), "{slowest:?}");
+        },
+    );
+}
+
+#[test]
+fn recoveries_wait_in_turn_but_closed_ledgers_open_at_once() {
+    simulate(
+        "regressions::mass_failover::recoveries_wait_in_turn_but_closed_ledgers_open_at_once",
+        || {
+            const LEDGERS: usize = 400;
+            let (mut scenario, [first, second]) = Scenario::start(3);
+            let client = scenario.client(first);
+            let (closed, writers) = scenario.finish(scenario.begin(first, async move {
+                let write = |_| async {
+                    let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
+                    writer.append("entry").await.unwrap().await.unwrap();
+                    writer
+                };
+                let mut writers = join_all((0..=LEDGERS).map(write)).await;
+                let last = writers.pop().unwrap();
+                let closed = last.id();
+                last.close().await.unwrap();
+                (closed, writers)
+            }));
+            let open = Vec::from_iter(writers.iter().map(LedgerWriter::id));
+            scenario.cluster.kill(first, None);
+            for bookie in [1, 2] {
+                scenario.cluster.machine(bookie).cpu_speed = CpuSpeed::Suspended;
+            }
+
+            let client = scenario.client(second);
+            let recoveries = scenario.begin(second, async move {
+                let recover = |ledger| client.recover_ledger(ledger);
+                let readers = try_join_all(open.into_iter().map(recover)).await.unwrap();
+                readers.iter().all(|reader| reader.metadata().entry_count() == Some(1))
+            });
+            scenario.run_for(3);
+            let client = scenario.client(second);
+            let recovering = scenario.finish(scenario.begin(second, async move {
+                client.recover_ledger(closed).await.unwrap();
+                let ledgers: Vec<_> = client.catalog().ledgers(None).try_collect().await.unwrap();
+                ledgers.iter().filter(|it| it.state == LedgerState::InRecovery).count()
+            }));
+            assert_eq!(recovering, 128);
+
+            for bookie in [1, 2] {
+                scenario.cluster.machine(bookie).cpu_speed = CpuSpeed::Full;
+            }
+            assert!(scenario.finish(recoveries), "a recovered ledger lacks its entry");
         },
     );
 }
