@@ -38,7 +38,7 @@ mod lists;
 pub(crate) mod permissions;
 mod revocation;
 
-/// The maximum number of remembered request ids that have not returned a writer yet.
+/// How many request ids of failed creations are remembered for their retries.
 const PENDING_REQUESTS_MAX: usize = 1024;
 /// How long a client that is closed waits for the bookies to learn what its open writers have confirmed.
 const CONFIRMED_DELIVERY_TIME: Duration = Duration::from_secs(1);
@@ -58,8 +58,9 @@ pub struct Client {
     catalog: Catalog,
     /// The name in the client's certificate.
     name: String,
-    /// The writer id of each creation that has a request id and has not returned a writer yet.
-    pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
+    /// The writer id of each creation that has a request id and has not returned a writer yet. The calls in progress
+    /// hold a reference to it.
+    pending_requests: Arc<Mutex<BTreeMap<Uuid, Arc<WriterId>>>>,
     directives: Arc<DirectiveFeed>,
     leases: Arc<LeasePool>,
     takeovers: Arc<Window>,
@@ -242,10 +243,8 @@ impl Client {
         options.check().map_err(Error::Invalid)?;
         let request = options.request;
         // Tries with the same request id share a writer id, by which a retry recognizes its ledger.
-        let writer_id = match request {
-            Some(request) => self.writer_id_for(request),
-            None => new_writer_id(),
-        };
+        let held_id = request.map(|request| self.writer_id_for(request));
+        let writer_id = held_id.as_deref().copied().unwrap_or_else(new_writer_id);
         let rule = Rule { replication: options.replication, placement: options.placement() };
         let PreparedLedger { metadata, unwritable } =
             self.prepare_ledger(writer_id, rule, None).await?;
@@ -268,7 +267,7 @@ impl Client {
         // A ledger must have a single writer, so only the call that removes the pending request starts one.
         if let Some(request) = request {
             let pending_writer = self.pending_requests.lock().remove(&request);
-            if pending_writer != Some(writer_id) {
+            if pending_writer != held_id {
                 // A concurrent call with this request id has returned the writer already.
                 return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
             }
@@ -508,13 +507,18 @@ impl Client {
     }
 
     /// Returns the writer id for a request. All calls get the same one until one of them returns
-    /// the writer, so that a repeated call recognises its ledger.
-    fn writer_id_for(&self, request: Uuid) -> WriterId {
+    /// the writer, so that a repeated call recognises its ledger. The request is not forgotten while the result is held.
+    fn writer_id_for(&self, request: Uuid) -> Arc<WriterId> {
         let mut pending = self.pending_requests.lock();
-        if pending.len() >= PENDING_REQUESTS_MAX {
-            pending.pop_first();
+        let writer_id = Arc::clone(pending.entry(request).or_insert_with(|| new_writer_id().into()));
+        if pending.len() > PENDING_REQUESTS_MAX {
+            // The search is bounded, because a burst of creations has nothing to forget.
+            let mut searched = pending.iter().take(PENDING_REQUESTS_MAX);
+            if let Some((&failed, _)) = searched.find(|(_, id)| Arc::strong_count(id) == 1) {
+                pending.remove(&failed);
+            }
         }
-        *pending.entry(request).or_insert_with(new_writer_id)
+        writer_id
     }
 }
 

@@ -216,6 +216,19 @@ async fn simultaneous_equal_requests_create_only_one_ledger() {
     cluster.stop().await;
 }
 
+/// The client remembers the request ids of only 1,024 failed creations.
+#[tokio::test]
+async fn each_of_many_simultaneous_requests_gets_its_writer() {
+    let (cluster, client) = start(3).await;
+    let create = |request| {
+        client.create_ledger(CreateOptions::default().with_request(Uuid::from_u128(request)))
+    };
+    for created in join_all((0..1100).map(create)).await {
+        created.unwrap();
+    }
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn ledgers_are_listed_by_namespace_until_they_are_deleted() {
     let (cluster, client) = start(3).await;
