@@ -1,7 +1,6 @@
 //! The cookies and registrations of bookies.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use inkfast_metastore::{KeyValue, LeaseId, Transaction, Version};
 use inkfast_protocol::BookieId;
@@ -11,9 +10,6 @@ use unicode_normalization::UnicodeNormalization;
 use crate::store::bookie_in;
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
-
-/// The running bookies.
-pub type Registrations = Arc<[(BookieId, Registration)]>;
 
 /// Returns a rack label in the form in which labels are compared: trimmed, and in Unicode's normalisation form C. A
 /// blank label counts as none.
@@ -68,24 +64,13 @@ impl Catalog {
     /// Returns the registrations of all running bookies. Of several at the same addresses only the latest
     /// one counts: the others are of bookies that have lost their directories.
     pub async fn registrations(&self) -> Result<Vec<(BookieId, Registration)>, CatalogError> {
-        Ok(self.shared_registrations().await?.to_vec())
-    }
-
-    /// Like [`registrations`](Self::registrations), without a copy for each of many concurrent callers.
-    pub async fn shared_registrations(&self) -> Result<Registrations, CatalogError> {
-        let catalog = self.clone();
-        let read = |caller_count: usize| async move {
-            let (oldest_first, _) = catalog.registrations_at().await?;
-            // A later registration replaces an earlier one with the same addresses.
-            let mut by_address = BTreeMap::new();
-            for (bookie, registration) in oldest_first {
-                by_address.insert(registration.addresses.clone(), (bookie, registration));
-            }
-            let latest: Registrations = by_address.into_values().collect();
-            // Each of the waiting callers gets the same result.
-            Ok(vec![latest; caller_count])
-        };
-        self.registrations.call(read).await
+        let (oldest_first, _) = self.registrations_at().await?;
+        // A later registration replaces an earlier one with the same addresses.
+        let mut by_address = BTreeMap::new();
+        for (bookie, registration) in oldest_first {
+            by_address.insert(registration.addresses.clone(), (bookie, registration));
+        }
+        Ok(by_address.into_values().collect())
     }
 
     /// Returns all registrations, the latest last, and the revision to watch them from.

@@ -31,7 +31,7 @@ use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Backoff;
 use inkfast_wire::sync::Mutex;
 
-pub use bookies::{Registrations, rack_label};
+pub use bookies::rack_label;
 pub use error::CatalogError;
 pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
@@ -100,7 +100,6 @@ pub struct Catalog {
     own_registrations: Arc<Mutex<BTreeMap<BookieId, RegistrationReads>>>,
     publications: Arc<moves::Publications>,
     ledger_ids: Arc<Coalescer<LedgerId>>,
-    registrations: Arc<Coalescer<Registrations>>,
     rosters: Arc<Coalescer<Arc<roster::Roster>>>,
 }
 
@@ -117,7 +116,6 @@ impl Catalog {
             store,
             publications: Arc::default(),
             ledger_ids: Arc::default(),
-            registrations: Arc::default(),
             rosters: Arc::default(),
         }
     }

@@ -227,6 +227,13 @@ impl Registry {
         candidates
     }
 
+    /// Returns the bookies that are running and writable, for a new ensemble. It includes those that have failed lately.
+    pub(crate) fn writable(&self) -> Vec<Candidate> {
+        let state = self.0.state.lock();
+        let current = state.running.iter().filter(|(bookie, _)| !state.replaced.contains(bookie));
+        current.filter_map(|(bookie, registration)| state.candidate(*bookie, registration)).collect()
+    }
+
     /// Returns the bookies that are writable, among registrations that were just read from the
     /// metastore.
     pub(crate) fn candidates_of<'a>(

@@ -37,13 +37,11 @@ impl Client {
         let allocate = async {
             match reserved {
                 Some(ledger) => Ok(ledger),
-                None => self.catalog.next_ledger_id().await,
+                None => Ok(self.catalog.next_ledger_id().await?),
             }
         };
         // If no ensemble can be chosen, the id stays unused.
-        let (chosen, ledger) = tokio::join!(choose, allocate);
-        let (ensemble, unwritable) = chosen?;
-        let ledger = ledger?;
+        let ((ensemble, unwritable), ledger) = tokio::try_join!(choose, allocate)?;
         let metadata = LedgerMetadata {
             owner: self.name.clone(),
             created_at_ms: self.bookies.timestamp(&ensemble, unix_time_ms()),
@@ -59,33 +57,27 @@ impl Client {
         &self,
         rule: Rule,
     ) -> Result<(Vec<BookieId>, Vec<UnwritableBookie>), Error> {
-        // Try the writable bookies alone first.
+        // Try the writable bookies alone first. The watched registrations may be a moment behind, but a bookie can also
+        // fail just after a read, and the writer then replaces it.
         let registry = self.connections().registry();
-        let registered = self.catalog.shared_registrations().await?;
-        let candidates =
-            registry.candidates_of(registered.iter().map(|(id, registration)| (*id, registration)));
+        registry.until_loaded().await;
+        let candidates = registry.writable();
         if let Ok(ensemble) = placement::ensemble(&candidates, rule) {
             let admitted = candidates.iter().filter(|candidate| rule.admits(&candidate.site));
             if let Some(warning) = placement::lack_of_spare(rule.replication, admitted.count()) {
                 warn_once!(self.connections(), Cause::NoSpare, "{warning}");
             }
-
-            // The writer needs the site of each of its bookies, even if that bookie goes down.
-            for candidate in &candidates {
-                if ensemble.contains(&candidate.bookie) {
-                    registry.note_site(candidate.bookie, &candidate.site);
-                }
-            }
             return Ok((ensemble, Vec::new()));
         }
 
-        // The writable bookies do not suffice. Try again with the roster, which also lists those that are down.
+        // These do not suffice. Try again with the roster, which is current, and also lists the bookies that are down.
         let roster = self.catalog.roster().await?;
         let running = roster.bookies.iter().filter(|(_, entry)| entry.is_running);
         let candidates =
             registry.candidates_of(running.map(|(id, entry)| (*id, &entry.registration)));
         let (ensemble, unwritable) = placement::first_ensemble(&candidates, &roster, rule)
             .map_err(|error| explain_shortage(error, &roster, rule))?;
+        // The writer needs the site of each of its bookies, even of one that is down.
         for bookie in &ensemble {
             registry.note_site(*bookie, &Site::of(&roster.bookies[bookie].registration));
         }
