@@ -510,7 +510,8 @@ impl Client {
     /// the writer, so that a repeated call recognises its ledger. The request is not forgotten while the result is held.
     fn writer_id_for(&self, request: Uuid) -> Arc<WriterId> {
         let mut pending = self.pending_requests.lock();
-        let writer_id = Arc::clone(pending.entry(request).or_insert_with(|| new_writer_id().into()));
+        let writer_id =
+            Arc::clone(pending.entry(request).or_insert_with(|| new_writer_id().into()));
         if pending.len() > PENDING_REQUESTS_MAX {
             // The search is bounded, because a burst of creations has nothing to forget.
             let mut searched = pending.iter().take(PENDING_REQUESTS_MAX);

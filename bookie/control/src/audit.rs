@@ -42,6 +42,14 @@ const RECHECK_BACKOFF: Backoff = Backoff::from_millis(20, 400);
 pub const HISTORY_TIMED_OUT: &str =
     "cannot compare the metastore with the mirror: it has timed out";
 
+/// The ledgers that an audit reads.
+pub(crate) enum Scope {
+    /// The bookies have the records of all replicas.
+    All,
+    /// The audit reads those records of these ledgers that the bookies lack.
+    Selected(BTreeSet<LedgerId>),
+}
+
 /// The check of some replicas.
 struct Audit<'a> {
     connections: &'a Connections,
@@ -138,12 +146,26 @@ pub(crate) async fn run(
     bookies: &mut Bookies,
     observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
 ) -> Result<Findings, Error> {
+    probe_all(client, bookies).await;
+    run_on(client, bookies, Scope::All, observe).await
+}
+
+/// Like [`run`], for bookies that were probed, and for the ledgers of a scope.
+pub(crate) async fn run_on(
+    client: &Client,
+    bookies: &mut Bookies,
+    scope: Scope,
+    observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
+) -> Result<Findings, Error> {
     let connections = client.bookies().connections();
-    join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
+    let has_all_records = matches!(scope, Scope::All);
+    let mut pages = match scope {
+        Scope::All => client.catalog().scan_ledgers(),
+        Scope::Selected(ledgers) => client.catalog().scan_selected_ledgers(ledgers),
+    };
 
     let mut findings = Findings::default();
     let mut unverified = Vec::new();
-    let mut pages = client.catalog().scan_ledgers();
     while let Some((ledgers, scan)) = pages.try_next().await? {
         if scan.undecodable.is_some() {
             findings.undecodable = scan.undecodable;
@@ -154,6 +176,9 @@ pub(crate) async fn run(
         for mut joined in bookies.read_joined(client.catalog(), named).await? {
             probe(connections, &mut joined).await;
             bookies.add(joined);
+        }
+        if !has_all_records {
+            bookies.read_replicas_among(client.catalog(), &ledgers).await?;
         }
 
         let roster = bookies.serving_roster();
@@ -179,9 +204,14 @@ pub(crate) async fn run(
 
 /// Like [`run`], but asks the bookies only about themselves, and reads no ledger.
 pub(crate) async fn without_ledgers(client: &Client, bookies: &mut Bookies) {
+    probe_all(client, bookies).await;
+    verify(client.bookies().connections(), bookies, &[]).await;
+}
+
+/// Probes the registered bookies, and records the results in `bookies`.
+async fn probe_all(client: &Client, bookies: &mut Bookies) {
     let connections = client.bookies().connections();
     join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
-    verify(connections, bookies, &[]).await;
 }
 
 /// Returns the bookies that have to be asked about their replicas of a ledger.
@@ -305,7 +335,7 @@ pub(crate) async fn verify(
 
 /// Probes a bookie if it is registered, and records the result in `bookie`. Retries for a moment, because the bookie
 /// may be restarting, unless it has been silent for a moment already.
-async fn probe(connections: &Connections, bookie: &mut Bookie) {
+pub(crate) async fn probe(connections: &Connections, bookie: &mut Bookie) {
     let began = Instant::now();
     let mut backoff = RECHECK_BACKOFF;
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use indexmap::IndexMap;
 use inkfast::Error;
@@ -23,20 +24,20 @@ use crate::text::subject;
 const BOOKIES_IN_FLIGHT_MAX: usize = 16;
 
 /// All bookies that were not decommissioned, sorted by address.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Bookies {
     all: IndexMap<BookieId, Bookie>,
     repair: RepairSettings,
 }
 
 /// A bookie and its replicas.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Bookie {
     /// The bookie's id.
     pub id: BookieId,
     /// The bookie's entry in the roster.
     pub entry: RosterEntry,
-    /// The ledgers that name the bookie, in ascending order.
+    /// The ledgers that name the bookie, in ascending order. A check that reads only some ledgers has only those.
     pub ledgers: Arc<Vec<LedgerId>>,
     /// Those of them that are missing entries.
     pub incomplete: IncompleteReplicas,
@@ -95,6 +96,52 @@ impl Bookies {
             bookies.push(bookie);
         }
         Ok(Self::new(bookies, roster.repair))
+    }
+
+    /// Forgets all replicas, and then reads the records of those of some bookies. A bookie that the roster lacks is
+    /// added, and counts as down.
+    pub(crate) async fn read_replicas_of(
+        &mut self,
+        catalog: &Catalog,
+        ids: &BTreeSet<BookieId>,
+    ) -> Result<(), Error> {
+        for bookie in self.iter_mut() {
+            bookie.ledgers = Arc::default();
+            bookie.record_versions.clear();
+            bookie.incomplete.clear();
+        }
+        for id in ids {
+            let unlisted_bookie = || Bookie::new(*id, RosterEntry::default(), BTreeMap::new());
+            self.all.entry(*id).or_insert_with(unlisted_bookie).read_replicas(catalog).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the records of the replicas of some ledgers, except those that the bookies have already.
+    pub(crate) async fn read_replicas_among(
+        &mut self,
+        catalog: &Catalog,
+        ledgers: &[VersionedLedger],
+    ) -> Result<(), Error> {
+        let mut unread = Vec::new();
+        for VersionedLedger { value: ledger, .. } in ledgers {
+            for id in ledger.bookies() {
+                if self.get(id).is_some_and(|bookie| !bookie.has_replica_of(ledger.ledger)) {
+                    unread.push((id, ledger.ledger));
+                }
+            }
+        }
+
+        // Concurrent reads share their requests.
+        let reads = unread.iter().map(|(id, ledger)| catalog.replica_record(*id, *ledger));
+        let records = try_join_all(reads).await?;
+        for ((id, ledger), record) in unread.into_iter().zip(records) {
+            // Without a record, the ledger has left the bookie, and the audit must ask about that replica.
+            if let Some(record) = record {
+                self.all[&id].add_replica(ledger, record);
+            }
+        }
+        Ok(())
     }
 
     /// Reads the roster again, and gives each bookie the replicas that it has in `self`. Responses are not kept.
@@ -321,11 +368,16 @@ impl Bookie {
         if bookie.entry.is_drained && !bookie.entry.is_running {
             bookie.is_decommissioned = catalog.is_decommissioned(id).await?;
         }
-        let mut records = catalog.scan_replicas(id);
-        while let Some((ledger, record)) = records.try_next().await? {
-            bookie.add_replica(ledger, record);
-        }
+        bookie.read_replicas(catalog).await?;
         Ok(bookie)
+    }
+
+    async fn read_replicas(&mut self, catalog: &Catalog) -> Result<(), Error> {
+        let mut records = catalog.scan_replicas(self.id);
+        while let Some((ledger, record)) = records.try_next().await? {
+            self.add_replica(ledger, record);
+        }
+        Ok(())
     }
 
     fn add_replica(&mut self, ledger: LedgerId, record: ReplicaRecord) {

@@ -135,6 +135,15 @@ impl Runner {
         let (bookies, logs) = (cluster.bookies(), cluster.logs());
         let abandoned = cluster.open().abandoned().collect();
         let found = stop::of_bookies(&bookies, &logs, &cluster.ledgers, &abandoned, &stopped);
+
+        // The command reads only some ledgers, and must reach the same verdict.
+        let in_use = cluster.ledgers.iter().flat_map(|ledger| ledger.bookies()).collect();
+        let concerned = stop::concerned_bookies(&bookies.roster(), &in_use, &stopped);
+        let mut read = cluster.ledgers.clone();
+        read.retain(|ledger| !ledger.bookies().is_disjoint(&concerned));
+        let of_read = stop::of_bookies(&bookies, &logs, &read, &abandoned, &stopped);
+        assert_eq!(of_read.reasons, found.reasons);
+
         let warnings = found.warnings.iter().map(|warning| format!("warning: {warning}"));
         warnings.chain(or("yes", found.reasons)).collect()
     }

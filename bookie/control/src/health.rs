@@ -1,5 +1,5 @@
-//! The health of a cluster. `inkfast status`, `inkfast can-stop`, the readiness probes, the cluster metrics and the
-//! console all report from this evaluation.
+//! The health of a cluster. `inkfast status`, the cluster metrics and the console all report from this evaluation.
+//! `inkfast can-stop` and the readiness probes apply its rules to the ledgers that concern them.
 //!
 //! A registration or a membership only says where to ask. A daemon is healthy if it has just responded there.
 //! The evaluation asks every member, and makes a new connection to each bookie, which then writes and syncs the file
@@ -25,9 +25,9 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, FutureExt, join_all, try_join};
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error};
+use inkfast_catalog::Catalog;
 use inkfast_catalog::rebalances::RebalanceProgress;
 use inkfast_catalog::roster::{Roster, RosterEntry};
-use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
@@ -118,8 +118,6 @@ pub struct Health {
     unreadable: Arc<Unreadable>,
     /// The findings that only another scan can change.
     scan_findings: Vec<Finding>,
-    /// The error of a ledger whose metadata this release cannot decode.
-    undecodable: Option<CatalogError>,
 }
 
 impl Health {
@@ -173,14 +171,8 @@ impl Health {
             Responses::read(client, store, &roster),
             audit::run(client, &mut bookies, &mut observe_all),
         );
-        let audit::Findings {
-            open_ends,
-            open,
-            unreadable,
-            possibly_lost,
-            mut in_limbo,
-            undecodable,
-        } = audited?;
+        let audit::Findings { open_ends, open, unreadable, possibly_lost, mut in_limbo, .. } =
+            audited?;
         let (members, responses) = responses?;
         failed_repairs::note(&mut bookies, &catalog.intents().await?);
 
@@ -213,7 +205,6 @@ impl Health {
             lost_entries: losses.proven().collect(),
             unreadable: Arc::new(unreadable),
             scan_findings,
-            undecodable,
             ..Self::new(members, bookies, scanned_at)
         };
         health.judge(catalog, &logs, responses).await?;
@@ -244,7 +235,6 @@ impl Health {
             lost_entries: self.lost_entries.clone(),
             unreadable: Arc::clone(&self.unreadable),
             scan_findings,
-            undecodable: self.undecodable.clone(),
             ..Self::new(members, bookies, self.scanned_at)
         };
         health.judge(client.catalog(), logs, responses).await?;
@@ -289,7 +279,6 @@ impl Health {
             lost_entries: BTreeSet::new(),
             unreadable: Arc::default(),
             scan_findings: Vec::new(),
-            undecodable: None,
         }
     }
 

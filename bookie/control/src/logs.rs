@@ -99,6 +99,13 @@ impl Logs {
         self.0.insert(name, log);
     }
 
+    /// Returns the last segments of the logs that take their rule from that ledger, because they have no stored options.
+    pub(crate) fn segments_with_rules(&self) -> impl Iterator<Item = LedgerId> {
+        let without_rule =
+            self.0.values().filter(|log| log.stored.is_none() && !log.metadata.sealed);
+        without_rule.map(|log| log.metadata.last().ledger)
+    }
+
     /// Records what a scanned ledger says about its log. The ledger may be a segment that began after the log was read.
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
         let Some(log) = ledger.log.as_ref().and_then(|name| self.0.get_mut(name)) else { return };

@@ -231,7 +231,9 @@ impl Registry {
     pub(crate) fn writable(&self) -> Vec<Candidate> {
         let state = self.0.state.lock();
         let current = state.running.iter().filter(|(bookie, _)| !state.replaced.contains(bookie));
-        current.filter_map(|(bookie, registration)| state.candidate(*bookie, registration)).collect()
+        current
+            .filter_map(|(bookie, registration)| state.candidate(*bookie, registration))
+            .collect()
     }
 
     /// Returns the bookies that are writable, among registrations that were just read from the

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use inkfast::ledger::{BookieId, EntryId, LedgerMetadata};
-use inkfast_control::health::Health;
+use inkfast_control::health::{Health, Members};
 
 use super::healthy_means_replicated::{Disks, write_sets};
 
@@ -32,12 +32,14 @@ pub(crate) fn check(
 }
 
 /// Checks the members that may be stopped against the addresses of those that were `down` all the time.
+/// `members` are those that `can-stop` has found, and `health` is the status of the same time.
 pub(crate) fn check_members(
     health: &Health,
+    members: &Members,
     permitted: &BTreeSet<String>,
     down: &BTreeSet<String>,
 ) -> Result<(), String> {
-    let voters = health.members.all.iter().filter(|member| member.is_voter);
+    let voters = members.all.iter().filter(|member| member.is_voter);
     let voters: Vec<_> = voters.map(|member| &member.address).collect();
     let up = voters.iter().filter(|address| !down.contains(**address));
     for stopped in permitted {
@@ -47,7 +49,8 @@ pub(crate) fn check_members(
             ));
         }
     }
-    match health.is_healthy() && up.count() < voters.len() {
+    let mut reported = health.members.all.iter().filter(|member| member.is_voter);
+    match health.is_healthy() && reported.any(|member| down.contains(&member.address)) {
         true => Err(format!("the status is healthy, and the members {down:?} are down")),
         false => Ok(()),
     }

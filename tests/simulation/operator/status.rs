@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::{try_join, try_join_all};
 use inkfast::Error;
 use inkfast::ledger::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_control::health::{Daemons, Health, StopCheck};
@@ -99,18 +100,24 @@ impl Operator {
         let confirmed = self.confirmed_ends().await?;
         let began = self.store.scan(Scan::new("no such key")).await?.revision;
         let before = self.shell.run(|cluster| cluster.processes()).await;
-        let check = StopCheck::read(&self.application.client, &self.store).await?;
-        let health = &check.health;
+        let client = &self.application.client;
+        let (health, (check, mut report)) =
+            try_join(Health::read(client, &self.store), self.ask_about_each()).await?;
+        let health = &health;
+        report.is_healthy = health.is_healthy();
         let down = self.shell.run(move |cluster| cluster.down_since(&before)).await;
-        let report = Self::ask_about_each(&check);
         tracing::info!(target: "fault", findings = ?health.findings, "the operator is told");
         let down_members = down.iter().filter(|it| **it < self.session.shape.metastores);
         let down_members: Vec<_> = down_members.copied().collect();
         let addresses =
             move |it: &mut Cluster| down_members.iter().map(|n| it.address(*n)).collect();
         let down_members = self.shell.run(addresses).await;
-        let mut checks =
-            vec![permitted_stop_is_safe::check_members(health, &report.members, &down_members)];
+        let mut checks = vec![permitted_stop_is_safe::check_members(
+            health,
+            &check.members,
+            &report.members,
+            &down_members,
+        )];
         // Problems of the metastore do not make a report about the replicas less true.
         let is_refilling = health.bookies.iter().any(|bookie| bookie.is_refilling);
         let is_replicated =
@@ -138,23 +145,30 @@ impl Operator {
     }
 
     /// Runs `can-stop` for each daemon.
-    fn ask_about_each(check: &StopCheck) -> Report {
-        let health = &check.health;
-        let mut report = Report { is_healthy: health.is_healthy(), ..Report::default() };
-        for member in &health.members.all {
+    async fn ask_about_each(&self) -> Result<(StopCheck, Report), Error> {
+        let client = &self.application.client;
+        let check = StopCheck::read(client, &self.store).await?;
+        let mut report = Report::default();
+        for member in &check.members.all {
             let stopped = Daemons { members: [member.id].into(), ..Daemons::default() };
-            if check.objections(&stopped).reasons.is_empty() {
+            if check.objections(client, &stopped).await?.reasons.is_empty() {
                 report.members.insert(member.address.clone());
             }
         }
-        // If the cluster is healthy, the check of the status includes that of every stop.
-        for bookie in health.bookies.in_use().filter(|_| !health.is_healthy()) {
-            let stopped = Daemons { bookies: [bookie.id].into(), ..Daemons::default() };
-            if check.objections(&stopped).reasons.is_empty() {
+
+        let stops = Vec::from_iter(
+            check
+                .bookies
+                .in_use()
+                .map(|bookie| Daemons { bookies: [bookie.id].into(), ..Daemons::default() }),
+        );
+        let answers = try_join_all(stops.iter().map(|stop| check.objections(client, stop))).await?;
+        for (bookie, objections) in check.bookies.in_use().zip(answers) {
+            if objections.reasons.is_empty() {
                 report.bookies.insert(bookie.id, bookie.name());
             }
         }
-        report
+        Ok((check, report))
     }
 
     /// Returns for each ledger that is written the entry after the last one that a client was told of.

@@ -8,6 +8,7 @@ use inkfast::Replication;
 use inkfast::ledger::{BookieId, LedgerMetadata};
 use inkfast_catalog::Kind;
 use inkfast_catalog::repair::RepairSettings;
+use inkfast_control::health::{Daemons, StopCheck};
 use inkfast_metastore::{Metastore, Scan};
 use inkfast_protocol::{LedgerState, WriterId};
 use uuid::Uuid;
@@ -16,6 +17,7 @@ use super::metric_count::MetricCount;
 use super::readiness::readiness;
 use crate::process::simulate;
 use crate::scenario::Scenario;
+use crate::workloads::metastore::connect;
 use crate::workloads::metastore::operate::transfer_leader;
 
 const MEMBERS: usize = 3;
@@ -41,6 +43,7 @@ enum Event {
     Scan,
     IdleMinute,
     LeaderChange,
+    CanStop,
     Start,
     Refill,
     Repair,
@@ -121,7 +124,7 @@ impl Measured {
     }
 
     fn measure_events(&mut self) -> BTreeMap<Event, Cost> {
-        use Event::{IdleMinute, LeaderChange, Refill, Repair, Scan, Start};
+        use Event::{CanStop, IdleMinute, LeaderChange, Refill, Repair, Scan, Start};
 
         self.add_ledgers(OWN_LEDGERS, vec![self.subject, self.peer]);
         // A new connection costs more than `NOISE` allows. So each member leads once, and all bookies connect to it.
@@ -129,12 +132,13 @@ impl Measured {
             self.make_leader(member);
         }
         let mut costs = BTreeMap::new();
-        for event in [Scan, IdleMinute, LeaderChange, Start, Refill, Repair] {
+        for event in [Scan, IdleMinute, LeaderChange, CanStop, Start, Refill, Repair] {
             let before = self.total(event);
             match event {
                 Scan => self.scan(),
                 IdleMinute => self.scenario.run_for(60),
                 LeaderChange => self.change_leader(),
+                CanStop => self.can_stop(),
                 Start | Refill => self.restart(event),
                 Repair => self.repair(),
             }
@@ -177,6 +181,17 @@ impl Measured {
         self.scenario.run_for(10);
         self.scenario.cluster.start(1);
         self.scenario.run_for(3);
+    }
+
+    fn can_stop(&mut self) {
+        let config = self.scenario.cluster.client_config(self.operator);
+        let stopped = Daemons { bookies: [self.subject].into(), ..Daemons::default() };
+        let objections = self.scenario.as_admin(self.operator, async move |client| {
+            let store = connect(&config, config.metastore.clone());
+            let check = StopCheck::read(&client, &store).await.unwrap();
+            check.objections(&client, &stopped).await.unwrap()
+        });
+        assert!(objections.reasons.is_empty(), "{objections:?}");
     }
 
     fn restart(&mut self, event: Event) {

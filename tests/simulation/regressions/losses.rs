@@ -193,7 +193,8 @@ fn one_lost_ledger_keeps_no_other_in_limbo() {
         let other = holder % 3 + 1;
         let stopped = Daemons { bookies: [ids[&other]].into(), ..Daemons::default() };
         let objections = inspect(&mut scenario, machine, async move |admin, store| {
-            StopCheck::read(&admin, &store).await.unwrap().objections(&stopped).reasons
+            let check = StopCheck::read(&admin, &store).await.unwrap();
+            check.objections(&admin, &stopped).await.unwrap().reasons
         });
         assert!(objections.is_empty(), "{objections:?}");
         scenario.cluster.stop(other);

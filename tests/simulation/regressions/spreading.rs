@@ -60,7 +60,7 @@ impl Setup {
         self.scenario.as_admin(self.client, async move |admin| {
             let store = connect(&config, config.metastore.clone());
             let check = StopCheck::read(&admin, &store).await.unwrap();
-            check.objections(&stopped).reasons.is_empty()
+            check.objections(&admin, &stopped).await.unwrap().reasons.is_empty()
         })
     }
 

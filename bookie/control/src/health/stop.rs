@@ -12,19 +12,24 @@
 //!
 //! Warnings and the state of the named daemons do not matter, so a dead bookie may stop if the others are healthy.
 //!
+//! The check reads only the ledgers that the stop can harm. These are the ledgers of the named bookies, and those of the
+//! bookies that are not writable. For example, if an open ledger of 2/2/2 is on a and b, and b is down, its writer may
+//! need the named bookie c as its spare. If a and b are both writable, it needs no other bookie.
+//!
 //! The *objections* to a stop are the reasons against it, and the warnings about it. An *obstacle* is the reason why a
 //! takeover of a log would fail. A *holder* of a ledger is a bookie that has a replica of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::{BoxFuture, FutureExt};
 use inkfast::{Client, Error};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Replication};
 use uuid::Uuid;
 
-use super::Health;
 use super::members::Members;
+use crate::audit::{self, Scope};
 use crate::availability::{self, Availability};
 use crate::bookies::{Bookie, Bookies};
 use crate::ends::OpenLedger;
@@ -33,12 +38,12 @@ use crate::logs::Logs;
 use crate::text::{RECOVER_ABANDONED, Sample, counted};
 use crate::topology::Topology;
 
-/// The health of a cluster, with the metadata that it was evaluated from.
+/// The daemons of a cluster, as they have just responded.
 pub struct StopCheck {
-    /// The health.
-    pub health: Health,
-    logs: Logs,
-    ledgers: Vec<LedgerMetadata>,
+    /// The metastore's members.
+    pub members: Members,
+    /// The bookies, without their replicas.
+    pub bookies: Bookies,
 }
 
 /// The daemons that are to be stopped.
@@ -98,34 +103,97 @@ struct Remaining<'a> {
 }
 
 impl StopCheck {
-    /// Evaluates the health, like [`Health::read`].
-    pub async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
-        let mut ledgers = Vec::new();
-        let mut observe = |ledger: &LedgerMetadata| ledgers.push(ledger.clone());
-        let (health, logs) = Health::read_observing(client, store, &mut observe).await?;
-        Ok(Self { health, logs, ledgers })
+    /// Asks each member and each bookie about itself. Fails if the metastore is unavailable.
+    pub fn read<'a>(
+        client: &'a Client,
+        store: &'a RemoteMetastore,
+    ) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            // If the metastore is electing a leader, this read waits for it. We ask the members only afterwards.
+            let mut bookies = Bookies::read_roster(client.catalog()).await?;
+            let (members, ()) =
+                tokio::join!(Members::read(store), audit::without_ledgers(client, &mut bookies));
+            Ok(Self { members: members?, bookies })
+        })
     }
 
     /// Judges the stop of some daemons.
-    pub fn objections(&self, stopped: &Daemons) -> Objections {
-        let Health { members, bookies, open, undecodable, .. } = &self.health;
+    pub async fn objections(
+        &self,
+        client: &Client,
+        stopped: &Daemons,
+    ) -> Result<Objections, Error> {
         let mut objections = Objections::default();
         if !stopped.bookies.is_empty() {
-            let abandoned = open.abandoned().collect();
-            objections =
-                of_bookies(bookies, &self.logs, &self.ledgers, &abandoned, &stopped.bookies);
-
-            // A ledger whose metadata cannot be decoded may depend on the stopped bookies.
-            if let Some(error) = undecodable {
-                objections.reasons.push(format!("cannot check a ledger: {error}"));
-            }
+            // The future is boxed, so that it is compiled only once.
+            objections = self.audit(client, &stopped.bookies).boxed().await?;
         }
-
-        if let Some(reason) = of_members(members, &stopped.members) {
+        if let Some(reason) = of_members(&self.members, &stopped.members) {
             objections.reasons.insert(0, reason);
         }
-        objections
+        Ok(objections)
     }
+
+    /// Reads and audits the ledgers that the stop of some bookies can harm, and judges the stop.
+    async fn audit(
+        &self,
+        client: &Client,
+        stopped: &BTreeSet<BookieId>,
+    ) -> Result<Objections, Error> {
+        let catalog = client.catalog();
+        let (in_use, mut logs) = tokio::try_join!(
+            async { Ok::<_, Error>(catalog.bookies_with_ledgers().await?) },
+            Logs::read(catalog)
+        )?;
+        let mut bookies = self.bookies.clone();
+        for mut joined in bookies.read_joined(catalog, in_use.clone()).await? {
+            audit::probe(client.bookies().connections(), &mut joined).await;
+            bookies.add(joined);
+        }
+
+        let concerned = concerned_bookies(&bookies.roster(), &in_use, stopped);
+        bookies.read_replicas_of(catalog, &concerned).await?;
+        let mut selected: BTreeSet<_> = logs.segments_with_rules().collect();
+        for bookie in bookies.iter().filter(|bookie| concerned.contains(&bookie.id)) {
+            selected.extend(bookie.ledgers.iter());
+        }
+
+        let mut ledgers = Vec::new();
+        let mut observe = |ledger: &LedgerMetadata| {
+            logs.observe(ledger);
+            if ledger.entry_count().is_none() || !ledger.bookies().is_disjoint(stopped) {
+                // The application's custom metadata would take most of the memory.
+                let custom = ledger.placement().to_custom();
+                ledgers.push(LedgerMetadata { custom, ..ledger.clone() });
+            }
+        };
+        let scope = Scope::Selected(selected);
+        let found = audit::run_on(client, &mut bookies, scope, &mut observe).await?;
+
+        let abandoned = found.open.abandoned().collect();
+        let mut objections = of_bookies(&bookies, &logs, &ledgers, &abandoned, stopped);
+        // A ledger whose metadata cannot be decoded may depend on the stopped bookies.
+        if let Some(error) = found.undecodable {
+            objections.reasons.push(format!("cannot check a ledger: {error}"));
+        }
+        Ok(objections)
+    }
+}
+
+/// Returns the bookies whose ledgers a stop can harm, among those that are `in_use` by any ledger.
+pub(crate) fn concerned_bookies(
+    roster: &Roster,
+    in_use: &BTreeSet<BookieId>,
+    stopped: &BTreeSet<BookieId>,
+) -> BTreeSet<BookieId> {
+    let mut concerned = BTreeSet::new();
+    for id in in_use {
+        let is_writable = roster.bookies.get(id).is_some_and(RosterEntry::is_writable);
+        if stopped.contains(id) || !is_writable {
+            concerned.insert(*id);
+        }
+    }
+    concerned
 }
 
 /// Judges the stop of some bookies: first for the ledgers, and only if none is at risk, for the takeovers.

@@ -8,9 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use inkfast::{Client, Error};
 use inkfast_catalog::rack_label;
 use inkfast_control::bookies::Bookie;
-use inkfast_control::health::{Daemons, Health, Member, Objections, StopCheck};
+use inkfast_control::health::{Daemons, Member, Objections, StopCheck};
+use inkfast_metastore::RemoteMetastore;
 use serde::Serialize;
 
 use super::checkup::{Checkup, Wait, fail_with};
@@ -67,8 +69,16 @@ impl CanStopArgs {
         let mut checkup = Checkup::new(config)?;
         let mut wait = Wait::new(self.wait);
         loop {
-            let verdict = match checkup.read(StopCheck::read).await {
-                Ok(check) => self.verdict(&check).await?,
+            let read = async |client: &Client, store: &RemoteMetastore| {
+                let check = StopCheck::read(client, store).await?;
+                // An argument that matches no daemon fails the command, and not only this check.
+                match self.select_daemons(&check).await {
+                    Ok(to_stop) => Ok(Ok(Verdict::read(client, &check, &to_stop).await?)),
+                    Err(error) => Ok(Err(error)),
+                }
+            };
+            let verdict = match checkup.read(read).await {
+                Ok(verdict) => verdict?,
                 // If the cluster cannot be examined, the answer is no.
                 Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
@@ -86,30 +96,13 @@ impl CanStopArgs {
         }
     }
 
-    /// Decides whether the daemons that the arguments name may be stopped. Fails if an argument matches no daemon.
-    async fn verdict(&self, check: &StopCheck) -> Result<Verdict, CommandError> {
-        let health = &check.health;
-        let to_stop = self.select_daemons(health).await?;
-        let Objections { reasons, warnings } = check.objections(&to_stop);
-        let bookies = health.bookies.iter().filter(|it| to_stop.bookies.contains(&it.id));
-        let members = health.members.all.iter().filter(|it| to_stop.members.contains(&it.id));
-        Ok(Verdict {
-            unverified_bookies: Vec::new(),
-            can_stop: reasons.is_empty(),
-            bookies: bookies.map(Bookie::name).collect(),
-            members: members.map(|member| member.address.clone()).collect(),
-            reasons,
-            warnings,
-        })
-    }
-
     /// Returns the daemons that the arguments name. Daemons of one machine may advertise different names for it.
-    async fn select_daemons(&self, health: &Health) -> Result<Daemons, CommandError> {
+    async fn select_daemons(&self, check: &StopCheck) -> Result<Daemons, CommandError> {
         let mut advertised = BTreeSet::new();
-        for bookie in health.bookies.iter() {
+        for bookie in check.bookies.iter() {
             advertised.extend(bookie.entry.registration.addresses.iter().map(String::as_str));
         }
-        for member in &health.members.all {
+        for member in &check.members.all {
             advertised.insert(member.address.as_str());
         }
 
@@ -120,9 +113,9 @@ impl CanStopArgs {
         );
         let hosts: Hosts<'_> = advertised.iter().copied().zip(resolved_advertised).collect();
 
-        let mut selected = self.in_racks(health, &hosts)?;
+        let mut selected = self.in_racks(check, &hosts)?;
         for (text, wanted) in self.daemons.iter().zip(&resolved_arguments) {
-            let named = daemons_named(health, &hosts, text, wanted);
+            let named = daemons_named(check, &hosts, text, wanted);
             if named.bookies.is_empty() && named.members.is_empty() {
                 return Err(CommandError::Failed(format!(
                     "{text} is not a bookie, a metastore member or their host; the cluster has {}",
@@ -136,12 +129,12 @@ impl CanStopArgs {
     }
 
     /// Returns the daemons that may be in the racks of `--rack`. Fails if no daemon has such a label.
-    fn in_racks(&self, health: &Health, hosts: &Hosts<'_>) -> Result<Daemons, CommandError> {
+    fn in_racks(&self, check: &StopCheck, hosts: &Hosts<'_>) -> Result<Daemons, CommandError> {
         let mut locations = Vec::new();
-        for bookie in health.bookies.iter() {
+        for bookie in check.bookies.iter() {
             locations.push(Location::of_bookie(bookie, hosts));
         }
-        for member in &health.members.all {
+        for member in &check.members.all {
             locations.push(Location::of_member(member, hosts));
         }
         // Only daemons with a known address show which racks exist, and which hosts are in them.
@@ -164,12 +157,12 @@ impl CanStopArgs {
                 )));
             }
 
-            for bookie in health.bookies.in_use() {
+            for bookie in check.bookies.in_use() {
                 if Location::of_bookie(bookie, hosts).may_be_in(&rack, &locations) {
                     selected.bookies.insert(bookie.id);
                 }
             }
-            for member in &health.members.all {
+            for member in &check.members.all {
                 if Location::of_member(member, hosts).may_be_in(&rack, &locations) {
                     selected.members.insert(member.id);
                 }
@@ -180,10 +173,15 @@ impl CanStopArgs {
 }
 
 /// Returns the daemons that the argument `text` names. `wanted` is what the argument resolves to as an address.
-fn daemons_named(health: &Health, hosts: &Hosts<'_>, text: &str, wanted: &Address<'_>) -> Daemons {
+fn daemons_named(
+    check: &StopCheck,
+    hosts: &Hosts<'_>,
+    text: &str,
+    wanted: &Address<'_>,
+) -> Daemons {
     // The name in a bookie's certificate stands for all daemons on that bookie's host.
     let mut named_hosts = Vec::new();
-    for bookie in health.bookies.iter() {
+    for bookie in check.bookies.iter() {
         let registration = &bookie.entry.registration;
         if registration.certificate.as_deref() == Some(text) {
             for address in &registration.addresses {
@@ -197,13 +195,13 @@ fn daemons_named(health: &Health, hosts: &Hosts<'_>, text: &str, wanted: &Addres
     };
 
     let mut named = Daemons::default();
-    for bookie in health.bookies.iter() {
+    for bookie in check.bookies.iter() {
         let addresses = &bookie.entry.registration.addresses;
         if bookie.id.to_string() == text || addresses.iter().any(is_named) {
             named.bookies.insert(bookie.id);
         }
     }
-    for member in &health.members.all {
+    for member in &check.members.all {
         if member.id.to_string() == text || is_named(&member.address) {
             named.members.insert(member.id);
         }
@@ -240,6 +238,23 @@ impl<'a> Location<'a> {
             .filter_map(|daemon| daemon.rack.as_deref())
             .collect();
         racks_on_host.is_empty() || racks_on_host.contains(&rack)
+    }
+}
+
+impl Verdict {
+    /// Decides whether some daemons may be stopped.
+    async fn read(client: &Client, check: &StopCheck, to_stop: &Daemons) -> Result<Self, Error> {
+        let Objections { reasons, warnings } = check.objections(client, to_stop).await?;
+        let bookies = check.bookies.iter().filter(|it| to_stop.bookies.contains(&it.id));
+        let members = check.members.all.iter().filter(|it| to_stop.members.contains(&it.id));
+        Ok(Self {
+            unverified_bookies: Vec::new(),
+            can_stop: reasons.is_empty(),
+            bookies: bookies.map(Bookie::name).collect(),
+            members: members.map(|member| member.address.clone()).collect(),
+            reasons,
+            warnings,
+        })
     }
 }
 
