@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, select_all};
 use inkfast::placement::Site;
 use inkfast::{Budgets, Client, Deadlines};
-use inkfast_catalog::{Catalog, rack_label};
+use inkfast_catalog::{Catalog, Kind, rack_label};
 use inkfast_control::planner::Planner;
 use inkfast_control::{placement, repair, retention};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
@@ -99,7 +99,9 @@ impl Run {
         let process = Uuid::new_v4();
         let metastore = Endpoint::client(&config.net, &config.identity, process, None)?;
         let members = config.metastore.clone();
-        let remote = Arc::new(RemoteMetastore::new(&metastore, members, DEFAULT_TIMEOUT));
+        // The mirror needs every change except those of the replicas' records, so the other watches share its feed.
+        let remote = RemoteMetastore::new(&metastore, members, DEFAULT_TIMEOUT);
+        let remote = Arc::new(remote.with_feed(Kind::Replica.prefix()));
         let catalog = Catalog::new(Arc::clone(&remote) as Arc<dyn Metastore>);
 
         let (claimed, predecessor, history) =

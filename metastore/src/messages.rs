@@ -70,6 +70,8 @@ pub enum Request {
         prefix: String,
         /// The watch returns the changes after this revision.
         after: Version,
+        /// How the watch saves traffic.
+        options: WatchOptions,
     },
     /// Waits for the next changes of the stream's watch.
     More,
@@ -102,6 +104,22 @@ pub enum Request {
     TransferLeader(Uuid),
     /// Begins a backup. No other request may follow on the stream.
     Backup,
+}
+
+/// How a watch of many changes saves traffic. A member may ignore these options.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WatchOptions {
+    /// The prefix of keys whose changes the client does not need.
+    pub except: Option<String>,
+    /// How long changes may accumulate between two responses, unless the watch is behind.
+    pub interval_ms: u32,
+}
+
+impl WatchOptions {
+    /// Returns whether the client does not need the changes of a key, or of any key with this prefix.
+    pub fn omits(&self, key: &str) -> bool {
+        self.except.as_ref().is_some_and(|except| key.starts_with(except))
+    }
 }
 
 impl Request {
@@ -191,8 +209,8 @@ fn request_message(request: Request) -> proto::Request {
             RequestBody::Scan(proto::Scan { prefix, after, limit: limit as u64 })
         }
         Request::KeepAlive(lease) => RequestBody::KeepAlive(lease.get()),
-        Request::Watch { prefix, after } => {
-            RequestBody::Watch(proto::Watch { prefix, after: after.get() })
+        Request::Watch { prefix, after, options: WatchOptions { except, interval_ms } } => {
+            RequestBody::Watch(proto::Watch { prefix, after: after.get(), except, interval_ms })
         }
         Request::More => RequestBody::More(()),
         Request::Status => RequestBody::Status(()),
@@ -242,8 +260,9 @@ fn request_from(message: proto::Request) -> Result<Request, Error> {
             return Ok(Request::Scan { scan: Scan { prefix, after, limit }, stale });
         }
         RequestBody::KeepAlive(lease) => return Ok(Request::KeepAlive(LeaseId::new(lease))),
-        RequestBody::Watch(proto::Watch { prefix, after }) => {
-            return Ok(Request::Watch { prefix, after: Version::new(after) });
+        RequestBody::Watch(proto::Watch { prefix, after, except, interval_ms }) => {
+            let options = WatchOptions { except, interval_ms };
+            return Ok(Request::Watch { prefix, after: Version::new(after), options });
         }
         RequestBody::More(()) => return Ok(Request::More),
         RequestBody::Status(()) => return Ok(Request::Status),

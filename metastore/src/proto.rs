@@ -220,6 +220,12 @@ pub struct Watch {
     /// The last revision that the client knows.
     #[prost(uint64, tag = "2")]
     pub after: u64,
+    /// The prefix of keys whose changes the client does not need. Releases before 0.2.0 send them anyway.
+    #[prost(string, optional, tag = "3")]
+    pub except: ::core::option::Option<::prost::alloc::string::String>,
+    /// How long changes may accumulate between two responses, unless the watch is behind.
+    #[prost(uint32, tag = "4")]
+    pub interval_ms: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnedGrant {

@@ -18,7 +18,7 @@ use crate::Metastore;
 use crate::command::{Answer, Operation};
 use crate::error::Error;
 use crate::keys::{KeyValue, LeaseId, Page, Scan, Version};
-use crate::messages::Request;
+use crate::messages::{Request, WatchOptions};
 use crate::state::REMEMBERED_MS;
 use crate::status::{MemberReport, MemberStatus};
 use crate::transaction::{Transaction, Write};
@@ -27,6 +27,7 @@ use crate::watch::Watch;
 
 mod backup;
 mod cluster_choice;
+mod feed;
 mod gets;
 mod leader;
 mod members;
@@ -36,6 +37,7 @@ mod request;
 mod watch;
 
 pub use backup::Backup;
+use feed::Feed;
 use gets::Gets;
 use leader::Leader;
 use members::{Member, Members};
@@ -96,6 +98,7 @@ pub struct RemoteMetastore {
     leader: Arc<Leader>,
     watches: Arc<WatchContext>,
     relays: Arc<Relays>,
+    feed: Option<Arc<Feed>>,
     window: Arc<Window>,
     gets: Arc<Gets>,
     timeout: Duration,
@@ -112,7 +115,25 @@ impl RemoteMetastore {
         let relays = Arc::default();
         let watches = Arc::new(WatchContext::new(leader.clone(), window.clone(), timeout));
         let gets = Gets::new(&leader, GETS_WINDOW, timeout);
-        Self { endpoint: endpoint.clone(), leader, watches, relays, window, gets, timeout }
+        Self {
+            endpoint: endpoint.clone(),
+            leader,
+            watches,
+            relays,
+            feed: None,
+            window,
+            gets,
+            timeout,
+        }
+    }
+
+    /// Lets all watches share one watch of the whole store, which omits the keys with the prefix `except`. So may a watch
+    /// of a shorter prefix. Watches among these keys go to the leader as before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_feed(mut self, except: &str) -> Self {
+        self.feed = Some(Arc::new(Feed::new(self.watches.clone(), except)));
+        self
     }
 
     /// Returns a client for background work, which shares this one's connections. It has a small window of its own, so
@@ -125,6 +146,7 @@ impl RemoteMetastore {
             leader: self.leader.clone(),
             watches: self.watches.clone(),
             relays: self.relays.clone(),
+            feed: self.feed.clone(),
             window: Arc::new(Window::new(BACKGROUND_WINDOW)),
             gets: Gets::new(&self.leader, BACKGROUND_GETS_WINDOW, self.timeout),
             timeout: self.timeout,
@@ -371,12 +393,17 @@ impl Metastore for RemoteMetastore {
     }
 
     async fn watch(&self, prefix: &str, after: Version) -> Result<Watch, Error> {
+        if let Some(feed) = self.feed.as_ref().filter(|feed| feed.covers(prefix)) {
+            return Ok(Watch::new(Arc::clone(feed).watch(prefix, after).await?));
+        }
         if self.watches.is_crowded()
             && let Some(relayed) = self.relays.watch(&self.watches, prefix, after)
         {
             return Ok(Watch::new(relayed));
         }
-        Ok(Watch::new(RemoteWatch::open(&self.watches, prefix, after).await?))
+        Ok(Watch::new(
+            RemoteWatch::open(&self.watches, prefix, after, WatchOptions::default()).await?,
+        ))
     }
 
     /// Returns the cluster's id. If it is not known yet, chooses among the clusters of the configured addresses.

@@ -60,7 +60,7 @@ impl Watch {
     }
 
     /// Returns the revision up to which every change was returned. While [`next`](Self::next) waits, this passes
-    /// the revisions without a change for this watch within seconds, unless the watch shares a relay.
+    /// the revisions without a change for this watch within seconds.
     #[doc(hidden)]
     pub fn seen(&self) -> Version {
         self.0.seen()

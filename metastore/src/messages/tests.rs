@@ -40,7 +40,11 @@ fn requests_round_trip() {
             stale: false,
         },
         Request::KeepAlive(lease),
-        Request::Watch { prefix: "a/".into(), after: Version::new(u64::MAX) },
+        Request::Watch {
+            prefix: "a/".into(),
+            after: Version::new(u64::MAX),
+            options: WatchOptions { except: Some("a/b/".into()), interval_ms: 50 },
+        },
         Request::More,
         Request::Status,
         Request::AddMember { address: "127.0.0.1:7000".into(), id: None },

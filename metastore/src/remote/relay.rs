@@ -14,6 +14,7 @@ use super::watch::{RemoteWatch, WatchContext};
 use super::{AbortOnDrop, BACKOFF};
 use crate::error::Error;
 use crate::keys::{Change, Version};
+use crate::messages::WatchOptions;
 use crate::state::{ChangeFeed, Watcher};
 use crate::watch::ChangeSource;
 
@@ -24,10 +25,19 @@ const RECENT_MAX: (usize, usize) = (20_000, 16 << 20);
 #[derive(Default)]
 pub(super) struct Relays(Mutex<BTreeMap<String, Weak<Relay>>>);
 
-/// Passes the changes in a folder to its watches, as long as it has any.
-struct Relay {
+/// What a relay does while the metastore has no leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnOutage {
+    /// No watch fails, because thousands would start again at once.
+    Wait,
+    /// Its watches fail, as they would without a relay.
+    Fail,
+}
+
+/// Passes the changes of one watch on the leader to its own watches, as long as it has any.
+pub(super) struct Relay {
     feed: ChangeFeed,
-    /// The error with which the watch on the folder has ended.
+    /// The error with which the watch on the leader has ended.
     failure: watch::Receiver<Option<Error>>,
     _task: AbortOnDrop,
 }
@@ -50,57 +60,60 @@ impl Relays {
         let folder = &prefix[..=first_slash];
 
         let mut relays = self.0.lock();
-        let healthy_relay = relays
-            .get(folder)
-            .and_then(Weak::upgrade)
-            .filter(|relay| relay.failure.borrow().is_none());
-        let relay = healthy_relay.unwrap_or_else(|| {
-            let relay = Arc::new(Relay::start(context.clone(), folder.to_owned(), after));
-            // A relay ends with its last watch, but leaves its entry in the map.
-            relays.retain(|_, relay| relay.strong_count() > 0);
-            relays.insert(folder.to_owned(), Arc::downgrade(&relay));
-            relay
-        });
-
-        // The relay may not have reached `after` yet. Passing it as the store's revision too keeps the feed from
-        // rejecting it as a future revision.
-        let watcher = relay.feed.watch(prefix, after, after).ok()?;
-        Some(RelayedWatch { watcher, relay })
+        let relay = match relays.get(folder).and_then(Relay::if_running) {
+            Some(relay) => relay,
+            None => {
+                let upstream = RemoteWatch::new(context, folder, after, WatchOptions::default());
+                let relay = Relay::start(upstream.ok()?, RECENT_MAX, OnOutage::Wait);
+                // A relay ends with its last watch, but leaves its entry in the map.
+                relays.retain(|_, relay| relay.strong_count() > 0);
+                relays.insert(folder.to_owned(), Arc::downgrade(&relay));
+                relay
+            }
+        };
+        relay.watch(prefix, after)
     }
 }
 
 impl Relay {
-    /// Starts the task that publishes the changes in `folder` after the revision `after`.
-    fn start(context: Arc<WatchContext>, folder: String, after: Version) -> Self {
+    /// Starts the task that publishes the changes of a watch. `recent_max` is how many it keeps, and how many bytes.
+    pub(super) fn start(
+        upstream: RemoteWatch,
+        recent_max: (usize, usize),
+        on_outage: OnOutage,
+    ) -> Arc<Self> {
         let watchers_max = usize::MAX;
-        let feed = ChangeFeed::with_limits(after, RECENT_MAX, watchers_max);
+        let feed = ChangeFeed::with_limits(upstream.seen(), recent_max, watchers_max);
         let (failure_sender, failure) = watch::channel(None);
         let task_feed = feed.clone();
         let task = tokio::spawn(async move {
-            let error = relay(&context, &folder, after, &task_feed).await;
+            let error = relay(upstream, &task_feed, on_outage).await;
             failure_sender.send_replace(Some(error));
         });
-        Self { feed, failure, _task: AbortOnDrop(task) }
+        Arc::new(Self { feed, failure, _task: AbortOnDrop(task) })
+    }
+
+    /// Returns a relay, unless it has ended or failed.
+    pub(super) fn if_running(relay: &Weak<Self>) -> Option<Arc<Self>> {
+        relay.upgrade().filter(|relay| relay.failure.borrow().is_none())
+    }
+
+    /// Opens a watch. Returns none if the relay lacks the changes after the revision.
+    pub(super) fn watch(self: Arc<Self>, prefix: &str, after: Version) -> Option<RelayedWatch> {
+        // The relay may not have reached `after` yet. Passing it as the store's revision too keeps the feed from
+        // rejecting it as a future revision.
+        let watcher = self.feed.watch(prefix, after, after).ok()?;
+        Some(RelayedWatch { watcher, relay: self })
     }
 }
 
-/// Publishes the changes in a folder until its watch fails permanently. An outage of the leader fails no watch,
-/// because all of them would start again at once.
-async fn relay(
-    context: &Arc<WatchContext>,
-    folder: &str,
-    after: Version,
-    feed: &ChangeFeed,
-) -> Error {
-    let mut upstream = match RemoteWatch::new(context, folder, after) {
-        Ok(upstream) => upstream,
-        Err(error) => return error,
-    };
+/// Publishes the changes and the progress of a watch until it fails.
+async fn relay(mut upstream: RemoteWatch, feed: &ChangeFeed, on_outage: OnOutage) -> Error {
     let mut backoff = BACKOFF;
     loop {
-        match upstream.next().await {
+        match upstream.next_batch().await {
             Ok(changes) => feed.publish(changes, upstream.seen()),
-            Err(Error::Unavailable { .. }) => backoff.wait().await,
+            Err(Error::Unavailable { .. }) if on_outage == OnOutage::Wait => backoff.wait().await,
             Err(error) => return error,
         }
     }

@@ -15,7 +15,7 @@ use super::{AbortOnDrop, BACKOFF, UNUSED_KEY, jittered};
 use crate::command::{Answer, ChangeBatch};
 use crate::error::Error;
 use crate::keys::{Change, Version};
-use crate::messages::{Request, answer_from_frame, encode_request};
+use crate::messages::{Request, WatchOptions, answer_from_frame, encode_request};
 use crate::state::PROGRESS_INTERVAL;
 use crate::validation::check_watch;
 use crate::watch::ChangeSource;
@@ -44,6 +44,7 @@ pub(super) struct WatchContext {
 pub(super) struct RemoteWatch {
     context: Arc<WatchContext>,
     prefix: String,
+    options: WatchOptions,
     /// The caller has every change up to this revision.
     seen: Version,
     state: State,
@@ -112,8 +113,9 @@ impl RemoteWatch {
         context: &Arc<WatchContext>,
         prefix: &str,
         after: Version,
+        options: WatchOptions,
     ) -> Result<Self, Error> {
-        let mut watch = Self::new(context, prefix, after)?;
+        let mut watch = Self::new(context, prefix, after, options)?;
         watch.opened().await?;
         Ok(watch)
     }
@@ -123,6 +125,7 @@ impl RemoteWatch {
         context: &Arc<WatchContext>,
         prefix: &str,
         after: Version,
+        options: WatchOptions,
     ) -> Result<Self, Error> {
         check_watch(prefix)?;
         let permit = context.permits.clone().try_acquire_owned().map_err(|_| {
@@ -131,6 +134,7 @@ impl RemoteWatch {
         Ok(Self {
             context: context.clone(),
             prefix: prefix.into(),
+            options,
             seen: after,
             state: State::Closed,
             _permit: permit,
@@ -144,7 +148,11 @@ impl RemoteWatch {
             let leader = self.context.leader.clone();
             let window = self.context.window.clone();
             let timeout = self.context.timeout;
-            let request = Request::Watch { prefix: self.prefix.clone(), after: self.seen };
+            let request = Request::Watch {
+                prefix: self.prefix.clone(),
+                after: self.seen,
+                options: self.options.clone(),
+            };
             // A task survives the cancellation of this call, so the next call continues with the same request.
             let task = tokio::spawn(async move { leader.open(&window, request, timeout).await });
             self.state = State::Opening(AbortOnDrop(task));
@@ -168,16 +176,10 @@ impl RemoteWatch {
             State::Closed | State::Opening(_) => Err(Error::unavailable("the watch did not open")),
         }
     }
-}
 
-#[async_trait]
-impl ChangeSource for RemoteWatch {
-    fn seen(&self) -> Version {
-        self.seen
-    }
-
-    /// Waits for a batch that has changes. After a temporary failure or a failover, reopens the watch from `seen`.
-    async fn next(&mut self) -> Result<Vec<Change>, Error> {
+    /// Waits for the next batch, which is empty if it only reports progress. After a temporary failure or a failover,
+    /// reopens the watch from `seen`. This method is cancel safe.
+    pub(super) async fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
         let mut backoff = BACKOFF;
         loop {
             let leader = self.context.leader.clone();
@@ -197,13 +199,7 @@ impl ChangeSource for RemoteWatch {
             match answer {
                 Ok(Ok(batch)) => {
                     self.seen = batch.seen;
-                    if !batch.changes.is_empty() {
-                        return Ok(batch.changes);
-                    }
-
-                    // An empty batch only reports progress, which shows that the watch works.
-                    backoff.reset();
-                    continue;
+                    return Ok(batch.changes);
                 }
                 Ok(Err(Error::NotLeader { leader: named })) => {
                     leader.redirect(&member, named.as_deref());
@@ -218,6 +214,22 @@ impl ChangeSource for RemoteWatch {
             }
             self.state = State::Closed;
             backoff.wait().await;
+        }
+    }
+}
+
+#[async_trait]
+impl ChangeSource for RemoteWatch {
+    fn seen(&self) -> Version {
+        self.seen
+    }
+
+    async fn next(&mut self) -> Result<Vec<Change>, Error> {
+        loop {
+            let changes = self.next_batch().await?;
+            if !changes.is_empty() {
+                return Ok(changes);
+            }
         }
     }
 }

@@ -345,6 +345,11 @@ impl Watcher {
     pub fn seen(&self) -> Version {
         self.feed.0.lock().seen(self.id)
     }
+
+    /// Returns whether further changes may be waiting.
+    pub fn is_behind(&self) -> bool {
+        self.feed.0.lock().pending(self.id).is_some()
+    }
 }
 
 impl Drop for Watcher {

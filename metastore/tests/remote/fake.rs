@@ -293,7 +293,7 @@ impl Member {
     async fn serve_requests(&self, stream: &mut Stream) -> Result<(), WireError> {
         while let Some(frame) = stream.receiver.next().await? {
             let answer = match decode_request(&frame).unwrap() {
-                Request::Watch { prefix, after } => {
+                Request::Watch { prefix, after, .. } => {
                     return self.serve_watch(&prefix, after, stream).await;
                 }
                 Request::Backup => return self.serve_backup(stream).await,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_metastore::messages::{
-    Request, committed_frame, decode_gets, decode_request, into_answer_frame, status_frame,
+    Request, WatchOptions, committed_frame, decode_gets, decode_request, into_answer_frame,
+    status_frame,
 };
 use inkfast_metastore::state::{self, Answer, ChangeBatch, PROGRESS_INTERVAL, Watcher};
 use inkfast_metastore::{Error, Version};
 use inkfast_wire::{Error as WireError, Frame, Peer, Role, Service, Stream, denied};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::MetastoreService;
 use super::authorization::Caller;
@@ -24,6 +25,9 @@ const BACKUP_DEADLINE: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 
 /// A response up to this size never waits for a turn. A lease could expire during that wait.
 const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
+
+/// The longest interval that a watch can ask for. Its client must still get a progress notification in time.
+const WATCH_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 impl Service for MetastoreService {
     fn for_connection(&self) -> Self {
@@ -75,8 +79,8 @@ impl MetastoreService {
                 }
             } else {
                 match decode_request(&frame) {
-                    Ok(Request::Watch { prefix, after }) => {
-                        return self.serve_watch(&prefix, after, stream).await;
+                    Ok(Request::Watch { prefix, after, options }) => {
+                        return self.serve_watch(&prefix, after, &options, stream).await;
                     }
                     Ok(request @ Request::Backup) => match caller.check(&request) {
                         Ok(audit_note) => {
@@ -127,12 +131,17 @@ impl MetastoreService {
         &self,
         prefix: &str,
         after: Version,
+        options: &WatchOptions,
         stream: &mut Stream,
     ) -> Result<(), WireError> {
         let mut watcher = match self.start_watch(prefix, after).await {
             Ok(watcher) => watcher,
             Err(error) => return stream.sender.send(&into_answer_frame(Err(error))).await,
         };
+
+        let interval = Duration::from_millis(options.interval_ms.into()).min(WATCH_INTERVAL_MAX);
+        // The end of the interval after a response with which the watch has caught up.
+        let mut paused_until = None;
 
         // The first response confirms that the watch is registered.
         let mut answer = Ok(Answer::Done);
@@ -144,9 +153,20 @@ impl MetastoreService {
             }
 
             let Some(frame) = stream.receiver.next().await? else { return Ok(()) };
+            let next_changes = async {
+                if let Some(end) = paused_until.take() {
+                    sleep_until(end).await;
+                }
+                let mut batch = self.next_changes(&mut watcher).await?;
+                batch.changes.retain(|change| !options.omits(&change.key));
+                if !interval.is_zero() && !watcher.is_behind() {
+                    paused_until = Some(Instant::now() + interval);
+                }
+                Ok(Answer::Changes(batch))
+            };
             answer = match decode_request(&frame) {
                 Ok(Request::More) => tokio::select! {
-                    changes = self.next_changes(&mut watcher) => changes.map(Answer::Changes),
+                    changes = next_changes => changes,
                     // The caller has closed the stream, or sent a request before the answer.
                     _ = stream.receiver.next() => return Ok(()),
                 },

@@ -164,6 +164,39 @@ async fn unread_watches_delay_no_others_and_fail_later() {
     server.stop().await;
 }
 
+#[tokio::test]
+async fn watches_miss_nothing_when_they_join_and_leave_a_feed() {
+    /// More than the feed keeps, and less than the leader does.
+    const LARGE_VALUES: usize = (8 << 20) / VALUE_BYTES_MAX;
+    let node = TestNode::new();
+    let server = node.start().await;
+    let store = node.client(&server).with_feed("omitted/");
+    let first = put(&store, "key/0").await;
+    put(&store, "key/1").await;
+
+    // The first watch starts the feed, and the second one begins before that.
+    let mut all = watch_from_now(&store, "").await;
+    let mut late = store.watch("key/", first).await.unwrap();
+    let mut omitted = watch_from_now(&store, "omitted/").await;
+    assert_eq!(keys(&next(&mut late).await), ["key/1"]);
+    store.commit(Transaction::new().put("omitted/2", "").put("key/2", "")).await.unwrap();
+    assert_eq!(keys(&next(&mut all).await), ["key/2"]);
+    assert_eq!(keys(&next(&mut late).await), ["key/2"]);
+    assert_eq!(keys(&next(&mut omitted).await), ["omitted/2"]);
+
+    // The second watch falls behind the feed.
+    put(&store, "key/3").await;
+    assert_eq!(keys(&next(&mut all).await), ["key/3"]);
+    for _ in 0..LARGE_VALUES {
+        store.commit(Transaction::new().put("large", vec![7; VALUE_BYTES_MAX])).await.unwrap();
+        assert_eq!(keys(&next(&mut all).await), ["large"]);
+    }
+    assert_eq!(keys(&next(&mut late).await), ["key/3"]);
+    put(&store, "key/4").await;
+    assert_eq!(keys(&next(&mut late).await), ["key/4"]);
+    server.stop().await;
+}
+
 async fn put(store: &RemoteMetastore, key: &str) -> inkfast_metastore::Version {
     store.commit(Transaction::new().put(key, "")).await.unwrap()
 }
