@@ -1,7 +1,8 @@
 //! Keeps the bookie's [mirror](inkfast_catalog::mirror) of the catalog up to date.
 //!
-//! The bookie scans the catalog into a new file when it starts, when it has missed changes, and when the file is
-//! bloated. In the last case, the old file gets all changes too, until the new one replaces it.
+//! A bookie that starts continues its stored mirror. It scans the catalog into a new file if it has none, if the
+//! metastore was restored or no longer has the changes since, and when the file is bloated. In the last case, the old
+//! file gets all changes too, until the new one replaces it.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use inkfast::Error;
 use inkfast_catalog::Catalog;
-use inkfast_catalog::history::History;
+use inkfast_catalog::history::{History, HistoryPoint};
 use inkfast_catalog::mirror::MirrorBatch;
 use inkfast_catalog::mirror_feed::{MirrorEvent, MirrorFeed};
 use inkfast_wire::Backoff;
@@ -33,8 +34,11 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: LedgerDirectories) {
     let mut backoff = Backoff::from_millis(200, 30_000);
     let mut has_warned = false;
+    let mut stored = Stored::Continue;
     loop {
-        let outcome = follow(&catalog, &history, &directories).await;
+        let outcome = follow(&catalog, &history, &directories, stored).await;
+        // Whatever has ended this attempt would also end another one with the same file.
+        stored = Stored::Replace;
         directories.set_mirror_current(false);
         match outcome {
             Ok(Followed { was_complete: true }) => backoff.reset(),
@@ -54,6 +58,13 @@ pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: Le
     }
 }
 
+/// What becomes of the mirror on the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stored {
+    Continue,
+    Replace,
+}
+
 /// How far a feed has got before its end.
 struct Followed {
     was_complete: bool,
@@ -64,8 +75,9 @@ async fn follow(
     catalog: &Catalog,
     check: &HistoryCheck,
     directories: &LedgerDirectories,
+    stored: Stored,
 ) -> Result<Followed, String> {
-    let mut mirror = Mirror::start(catalog, check, directories).await?;
+    let mut mirror = Mirror::start(catalog, check, directories, stored).await?;
     while mirror.step().await?.is_continue() {}
     Ok(Followed { was_complete: mirror.current.is_some() })
 }
@@ -75,8 +87,8 @@ struct Mirror<'a> {
     check: &'a HistoryCheck,
     directories: &'a LedgerDirectories,
     feed: MirrorFeed,
-    /// The first ledger id since the last restore, when the feed began.
-    first_ledger: u64,
+    /// The state of the metastore when the feed began.
+    begun_at: HistoryPoint,
     /// The file that a recovery would read; none before the first scan is complete.
     current: Option<OpenMirror<'a>>,
     /// The file of the running scan.
@@ -95,6 +107,7 @@ impl<'a> Mirror<'a> {
         catalog: &Catalog,
         check: &'a HistoryCheck,
         directories: &'a LedgerDirectories,
+        stored: Stored,
     ) -> Result<Self, String> {
         // Deletions need the same check, and must not overtake the scan once the metastore has passed it.
         directories.expect_mirror();
@@ -105,28 +118,58 @@ impl<'a> Mirror<'a> {
             check,
             directories,
             feed: catalog.mirror_feed(history.clone()),
-            first_ledger: history.point().first_ledger,
+            begun_at: history.point(),
             current: None,
             new: None,
             next_write_at: Instant::now(),
             lag: None,
         };
-        mirror.start_scan(&history).await?;
+        if stored == Stored::Continue {
+            mirror.resume(catalog, &history).await?;
+        }
+        if mirror.current.is_none() {
+            mirror.start_scan(&history).await?;
+        }
         Ok(mirror)
     }
 
+    /// Makes the stored mirror the current one, and begins the feed at its revision, if it can be continued.
+    async fn resume(&mut self, catalog: &Catalog, history: &History) -> Result<(), String> {
+        let directory = self.prepare_directory(history).await?;
+        let resumed = directory.on_disk(MirrorWriter::resume).await;
+        let resumed = resumed.map_err(|error| write_error(directory, &error))?;
+        let Some((writer, stored)) = resumed else { return Ok(()) };
+        let point = stored.point();
+        if !can_continue(point, history) {
+            return Ok(());
+        }
+
+        tracing::info!(revision = point.revision, "continuing the stored mirror");
+        self.feed = catalog.mirror_feed(stored);
+        self.current = Some(OpenMirror { directory, writer });
+        self.directories.set_mirrored(Some(point.revision));
+        Ok(())
+    }
+
     async fn start_scan(&mut self, history: &History) -> Result<(), String> {
+        let directory = self.prepare_directory(history).await?;
+        let created = directory.on_disk(MirrorWriter::create).await;
+        let writer = created.map_err(|error| write_error(directory, &error))?;
+        self.new = Some(OpenMirror { directory, writer });
+        self.feed.start_scan();
+        Ok(())
+    }
+
+    /// Returns the directory for the mirror, whose old mirror may then be overwritten.
+    async fn prepare_directory(&self, history: &History) -> Result<&'a OpenDirectory, String> {
         // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
         // bookies, and a restore must know those bookies.
         let directory = self.directories.open_directories().min_by_key(|it| it.is_read_only());
         let directory = directory.ok_or("no data directory is usable")?;
-        let describe = |error| write_error(directory, &error);
         // If the old mirror has changes that a restore has lost, it is set aside before we replace it.
-        self.directories.follow_restore(history, directory.path()).await.map_err(describe)?;
-        let writer = directory.on_disk(MirrorWriter::create).await.map_err(describe)?;
-        self.new = Some(OpenMirror { directory, writer });
-        self.feed.start_scan();
-        Ok(())
+        let followed = self.directories.follow_restore(history, directory.path()).await;
+        followed.map_err(|error| write_error(directory, &error))?;
+        Ok(directory)
     }
 
     /// Handles the next event of the feed. Breaks if a new feed must begin.
@@ -144,7 +187,7 @@ impl<'a> Mirror<'a> {
         // We verify the history for every event, because the watch may have reconnected to a rolled-back or restored
         // metastore. Only an outage is retried here: after a rollback, this batch must not be written.
         let history = verify(self.check, Error::is_metastore_unavailable).await?;
-        let was_restored = history.point().first_ledger != self.first_ledger;
+        let was_restored = history.point().first_ledger != self.begun_at.first_ledger;
         if was_restored {
             return Ok(ControlFlow::Break(()));
         }
@@ -182,7 +225,10 @@ impl<'a> Mirror<'a> {
         if is_connected && self.current.is_some() {
             self.lag = MirrorLag::measure(self.lag, self.feed.point().revision, history.revision);
             self.feed.report_progress_at(self.lag.map(|_| Instant::now() + LAG_INTERVAL));
-            self.directories.set_mirror_current(!self.lag.is_some_and(MirrorLag::is_excessive));
+            // A mirror that was continued is as old as the outage of the bookie, which the lag does not show.
+            let has_caught_up = self.feed.point().revision >= self.begun_at.revision;
+            let is_lagging = self.lag.is_some_and(MirrorLag::is_excessive);
+            self.directories.set_mirror_current(has_caught_up && !is_lagging);
         }
 
         let is_bloated = self.current.as_ref().is_some_and(|file| file.writer.is_bloated());
@@ -218,6 +264,15 @@ impl OpenMirror<'_> {
         let writer = appended.map_err(|error| write_error(directory, &error))?;
         Ok(Self { directory, writer })
     }
+}
+
+/// Returns whether the changes after a mirror's revision bring it to the metastore's state.
+///
+/// A restore replaces keys without any change. A rollback gives the revisions that it has undone to other changes, which
+/// only the eras reveal.
+fn can_continue(mirrored: HistoryPoint, history: &History) -> bool {
+    let was_restored = mirrored.first_ledger != history.point().first_ledger;
+    !was_restored && mirrored.era.is_some() && history.includes(mirrored)
 }
 
 fn write_error(directory: &OpenDirectory, error: &io::Error) -> String {
@@ -288,7 +343,8 @@ mod tests {
         assert!(!may_delete(), "a deletion does not wait for the mirror's start");
         // An attempt has failed.
         directories.set_mirrored(None);
-        let mut mirror = Mirror::start(&catalog, &check, &directories).await.unwrap();
+        let mut mirror =
+            Mirror::start(&catalog, &check, &directories, Stored::Continue).await.unwrap();
         while mirror.new.is_some() {
             assert!(!directories.has_mirror());
             assert!(!may_delete(), "a deletion does not wait for the scan");

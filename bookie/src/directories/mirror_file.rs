@@ -32,7 +32,7 @@ const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u32>();
 /// A new mirror is synced in steps of this size. One sync of a large file would stall the journal on the same disk.
 const SYNC_STEP_BYTES: u64 = 1 << 20;
 
-/// Writes a new mirror.
+/// Writes a new mirror, or continues one.
 pub(crate) struct MirrorWriter {
     disk: Arc<dyn Disk>,
     file: Arc<dyn DiskFile>,
@@ -56,6 +56,36 @@ impl MirrorWriter {
         let file = disk.create(NEW_FILE)?;
         file.write_at(0, &[&MAGIC[..], &VERSION.to_le_bytes()].concat())?;
         Ok(Self { file, disk, bytes: PREAMBLE_BYTES as u64, synced_bytes: 0, first_bytes: None })
+    }
+
+    /// Continues the mirror of a directory after its last valid batch, and also returns its history. Returns none unless
+    /// it is consistent, and was written by a release that mirrors the same keys.
+    pub(crate) fn resume(disk: Arc<dyn Disk>) -> io::Result<Option<(Self, History)>> {
+        let Some(mut reader) = MirrorReader::at_start(&*disk, FILE) else { return Ok(None) };
+        reader.file.drop_lost_pages()?;
+        let mut history = History::default();
+        let mut first_bytes = None;
+        while let Some((_, encoded)) = reader.next() {
+            let Ok(batch) = MirrorBatch::decode(encoded) else { return Ok(None) };
+            batch.advance(&mut history);
+            if batch.has_all_kinds() {
+                first_bytes = Some(reader.offset);
+            }
+        }
+        if first_bytes.is_none() {
+            return Ok(None);
+        }
+
+        // Valid records may follow a corrupt one. They must not reappear behind the new batches.
+        let MirrorReader { file, offset: bytes } = reader;
+        file.set_len(bytes)?;
+        file.sync_data()?;
+        // The previous process may have ended during a rewrite, or before the name of its file was durable.
+        if disk.exists(NEW_FILE)? {
+            disk.remove(NEW_FILE)?;
+        }
+        disk.sync_names()?;
+        Ok(Some((Self { disk, file, bytes, synced_bytes: bytes, first_bytes }, history)))
     }
 
     /// Appends a batch, durably if it has a revision. After an error, a new mirror must begin.
@@ -236,6 +266,32 @@ mod tests {
         assert_eq!(revision(), Some(8));
         disk.flip_bit(FILE, PREAMBLE_BYTES + HEADER_BYTES, 7);
         assert_eq!(revision(), None);
+    }
+
+    #[test]
+    fn a_mirror_is_continued_after_its_last_valid_batch_if_it_has_all_kinds_of_keys() {
+        let disk = MemoryDisk::new();
+        let resume = || MirrorWriter::resume(Arc::new(disk.clone())).unwrap();
+        let batch = |revision| MirrorBatch { revision, ..MirrorBatch::default() };
+        assert!(resume().is_none());
+        // Release 0.1.8 lists no prefixes.
+        write(&disk, &[0, 5, 7]);
+        assert!(resume().is_none());
+
+        let mut writer = MirrorWriter::create(Arc::new(disk.clone())).unwrap();
+        writer.append(&MirrorBatch::end_of_scan(10)).unwrap();
+        let second_batch_at = usize::try_from(writer.bytes).unwrap();
+        writer.append(&batch(11)).unwrap();
+        writer.append(&batch(12)).unwrap();
+        assert_eq!(resume().unwrap().1.revision, 12);
+
+        // The new batch is as long as the corrupt one, so that revision 12 would follow it.
+        disk.flip_bit(FILE, second_batch_at + HEADER_BYTES, 0);
+        let (mut writer, history) = resume().unwrap();
+        assert_eq!(history.revision, 10);
+        writer.append(&batch(20)).unwrap();
+        disk.crash(Unsynced::Lost);
+        assert_eq!(point(&disk).unwrap().revision, 20);
     }
 
     #[test]

@@ -18,6 +18,11 @@ use crate::{Key, Kind, Registration};
 /// Leased keys do not outlive a restore, the bookies verify all replicas again, and moves are planned again.
 pub(crate) const SKIPPED: [Kind; 4] = [Kind::Replica, Kind::Intent, Kind::Leader, Kind::Rebalance];
 
+/// Returns the prefixes of the keys that a mirror has.
+pub(crate) fn mirrored_prefixes() -> impl Iterator<Item = &'static str> {
+    Kind::ALL.iter().filter(|kind| !SKIPPED.contains(kind)).map(|kind| kind.prefix())
+}
+
 /// The keys of the catalog at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
@@ -34,7 +39,27 @@ impl MirrorBatch {
         let registrations =
             rows.extract_if(.., |it| it.key.starts_with(Kind::Registration.prefix()));
         let emptied = |row: MirrorRow| MirrorRow { value: row.value.map(|_| Bytes::new()), ..row };
-        Self { revision, registrations: registrations.map(emptied).collect(), rows }
+        Self {
+            revision,
+            registrations: registrations.map(emptied).collect(),
+            rows,
+            prefixes: Vec::new(),
+        }
+    }
+
+    /// Returns the batch that completes a scan.
+    pub fn end_of_scan(revision: u64) -> Self {
+        Self {
+            revision,
+            prefixes: mirrored_prefixes().map(str::to_owned).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the batch completes the scan of a release that mirrors the same keys as this one. An older release
+    /// has skipped the keys that it did not know.
+    pub fn has_all_kinds(&self) -> bool {
+        self.prefixes.iter().eq(mirrored_prefixes())
     }
 
     /// Brings the history of a mirror up to this batch.
@@ -67,7 +92,7 @@ impl Snapshot {
     }
 
     /// Applies the next batch of a mirror.
-    pub fn apply(&mut self, MirrorBatch { revision, rows, registrations }: MirrorBatch) {
+    pub fn apply(&mut self, MirrorBatch { revision, rows, registrations, .. }: MirrorBatch) {
         self.revision = revision;
         for MirrorRow { key, value } in rows {
             match value {

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::history::{History, HistoryPoint, with_start};
-use crate::mirror::{MirrorBatch, SKIPPED};
+use crate::mirror::{MirrorBatch, SKIPPED, mirrored_prefixes};
 use crate::proto::MirrorRow;
-use crate::{Catalog, CatalogError, Key, Kind, METASTORE_BACKOFF};
+use crate::{Catalog, CatalogError, Key, METASTORE_BACKOFF};
 
 /// How often we ask how far the watch has got, if that matters. Some revisions change no key, and so wake nobody.
 const PROGRESS_POLL: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub enum MirrorEvent {
     Changes(MirrorBatch),
     /// A page of the scan, without a revision.
     Page(MirrorBatch),
-    /// The pages and the changes since the start of the scan add up to the catalog. The batch has only the revision.
+    /// The pages and the changes since the start of the scan add up to the catalog. The batch has no keys.
     ScanComplete(MirrorBatch),
     /// The time of [`report_progress_at`](MirrorFeed::report_progress_at) has come. The feed's point may have passed
     /// changes that are not mirrored.
@@ -76,8 +76,8 @@ struct RunningScan {
 }
 
 impl Catalog {
-    /// Returns a feed of the catalog's changes. The feed begins after the revision of `history`, which the caller has
-    /// just read from the metastore.
+    /// Returns a feed of the catalog's changes. The feed begins after the revision of `history`, which is that of the
+    /// metastore or of a stored mirror.
     pub fn mirror_feed(&self, history: History) -> MirrorFeed {
         MirrorFeed {
             catalog: self.clone(),
@@ -128,7 +128,7 @@ impl MirrorFeed {
             let finished_scan = self.scan.as_ref().filter(|scan| scan.next_page.is_none());
             if finished_scan.is_some_and(|scan| scan.revision <= self.followed.revision) {
                 self.scan = None;
-                let batch = MirrorBatch::new(self.followed.revision, Vec::new());
+                let batch = MirrorBatch::end_of_scan(self.followed.revision);
                 return Ok(MirrorEvent::ScanComplete(batch));
             }
 
@@ -274,9 +274,8 @@ impl RunningScan {
 /// Returns the request for the mirrored keys after a key; none if there can be none. It jumps over the skipped kinds
 /// and over the keys of other programs, which may grow faster than a scan reads them.
 fn page_after(last_key: &str) -> Option<Scan> {
-    let mirrored = Kind::ALL.iter().filter(|kind| !SKIPPED.contains(kind));
-    let prefixes = mirrored.map(|kind| kind.prefix());
-    let unfinished = prefixes.filter(|prefix| last_key.starts_with(prefix) || *prefix > last_key);
+    let unfinished =
+        mirrored_prefixes().filter(|prefix| last_key.starts_with(prefix) || *prefix > last_key);
     let next_prefix = unfinished.min()?;
     // A prefix may be a whole key, so the page must begin just before it.
     let before_prefix = &next_prefix[..next_prefix.len() - 1];

@@ -246,6 +246,9 @@ pub struct MirrorBatch {
     /// The registrations among them, without their contents. They are no part of a restored catalog.
     #[prost(message, repeated, tag = "3")]
     pub registrations: ::prost::alloc::vec::Vec<MirrorRow>,
+    /// Only in the batch that completes the scan: the prefixes of the keys that this release mirrors.
+    #[prost(string, repeated, tag = "4")]
+    pub prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorRow {

@@ -239,8 +239,8 @@ fn costs_do_not_grow_with_what_is_unrelated() {
             "nothing is counted"
         );
         for (event, first) in at_first {
-            // A bookie that starts scans once, for its mirror.
-            let scans = matches!(event, Event::Scan | Event::Start | Event::Refill);
+            // A bookie with empty disks scans once, for its mirror.
+            let scans = matches!(event, Event::Scan | Event::Refill);
             let fixed_bytes = if scans { scan_bytes + NOISE.bytes } else { NOISE.bytes };
 
             // Each bookie renews its lease and follows the changes, so the rest may grow in proportion to the bookies.

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::*;
+use crate::Kind;
 use crate::mirror::Snapshot;
 
 const PAGE_DELAY: Duration = Duration::from_secs(8);
