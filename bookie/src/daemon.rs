@@ -26,13 +26,12 @@ use uuid::Uuid;
 
 use crate::Error;
 use crate::cluster::fetch::Fetcher;
+use crate::cluster::garbage_collection::CollectedBookie;
 use crate::cluster::moved_replicas::Claims;
 use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::pulls;
 use crate::cluster::registration::Registrar;
-use crate::cluster::{
-    garbage_collection, mirror, moved_replicas, read_only, replica_checks, stale_directories,
-};
+use crate::cluster::{garbage_collection, mirror, read_only, replica_checks, stale_directories};
 use crate::directories::identity::BookieIdentity;
 use crate::directories::ownership::ClaimedDirectories;
 use crate::directories::{LedgerDirectories, OpenedDirectories};
@@ -362,17 +361,11 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
     })
 }
 
-/// Starts the mirror and garbage collection, and the compaction and scrub of each store. A rate of 0 disables scrubs.
+/// Starts the mirror, and the compaction and scrub of each store. A rate of 0 disables scrubs.
 fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Task> {
-    let OwnReplicas { client, history, bookie, directories, .. } = replicas;
-    let catalog = client.catalog();
-    let mirror = Task::new(
-        "catalog mirror",
-        tokio::spawn(mirror::run(catalog.clone(), history.clone(), directories.clone())),
-    );
-    let collection =
-        garbage_collection::run(catalog.clone(), history.clone(), *bookie, directories.clone());
-    let mut tasks = vec![mirror, Task::new("garbage collection", tokio::spawn(collection))];
+    let OwnReplicas { client, history, directories, .. } = replicas;
+    let mirror = mirror::run(client.catalog().clone(), history.clone(), directories.clone());
+    let mut tasks = vec![Task::new("catalog mirror", tokio::spawn(mirror))];
 
     for (store, free_space) in directories.stores_with_free_space() {
         let compaction = compaction::run(store.clone(), free_space);
@@ -425,7 +418,15 @@ fn start_repairs(
     let claims = Claims::default();
     let (abandon, abandoned) = mpsc::channel(ABANDONED_PULLS_MAX);
     let pulls = pulls::run(replicas.clone(), foreground, planner.clone(), claims.clone(), abandon);
-    let removal = moved_replicas::run(replicas.clone(), claims, abandoned);
+    let collected = CollectedBookie {
+        id: bookie,
+        catalog: replicas.client.catalog().clone(),
+        history: replicas.history.clone(),
+        directories: directories.clone(),
+        writers: replicas.writers.clone(),
+        claims,
+    };
+    let collection = garbage_collection::run(collected, abandoned);
     let operator = read_only::run(planner.roster.clone(), bookie, directories);
     let repairs = repair::run(planner, bookie, awaiting_end);
     [
@@ -435,7 +436,7 @@ fn start_repairs(
         Task::new("repairs", tokio::spawn(repairs)),
         Task::new("pulls", tokio::spawn(pulls)),
         Task::new("placement", tokio::spawn(placement)),
-        Task::new("removal of moved replicas", tokio::spawn(removal)),
+        Task::new("garbage collection", tokio::spawn(collection)),
         Task::new("log retention", tokio::spawn(retention)),
     ]
 }

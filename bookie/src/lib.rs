@@ -81,9 +81,9 @@
 //! one opens, the bookie restarts with it.
 //!
 //! # Deletion and compaction
-//! 1. Garbage collection in `cluster` learns from the metastore which ledgers were deleted. The
-//!    ledger's store writes a *tombstone*, and from then on neither returns nor accepts its
-//!    entries.
+//! 1. Garbage collection in `cluster` learns from the metastore which of the bookie's ledgers were
+//!    deleted. The ledger's store writes a *tombstone*, and from then on neither returns nor accepts
+//!    its entries.
 //! 2. The index counts the live bytes of each journal file. *Compaction* selects those that
 //!    are less than half live, and copies their live records to the end of the journal, sorted by
 //!    ledger and at a limited rate.

@@ -1,358 +1,357 @@
-//! Garbage collection: deletes the records of deleted ledgers, and refuses late adds.
+//! Garbage collection: finds the ledgers that no longer name this bookie, and frees their entries.
 //!
-//! A ledger is collected only if, at a single revision, the metastore has a deletion record for it
-//! and does not list it. Either alone proves nothing: a metastore that was restored from a backup
-//! has forgotten ledgers, and a record may have been written by mistake. The metastore must also have the
-//! bookie's [history](super::history), and the entries must be those of the record's writer.
+//! Such a ledger has *departed*: it was [deleted](deleted_ledgers), or its replica has [moved](super::moved_replicas).
+//! A departure only says where to look, and those two modules decide. The bookie learns of departures in two ways, and
+//! neither reads the keys of other bookies:
+//! * It watches the records of its own replicas.
+//! * It *compares* the index of each store with these records: when it may have missed departures, and every hour. An
+//!   entry may arrive at a bookie that the ledger never names, or after its ledger was deleted.
 //!
-//! A *round* goes through all deletion records once, and then follows new ones until the next round begins.
+//! A *round* handles all departures since the last one together.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::mem;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
 use inkfast_catalog::subscription::Update;
-use inkfast_catalog::watch::DeletedLedger;
 use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Version};
-use inkfast_protocol::{BookieId, LedgerId, LedgerIdentity, Refusal};
+use inkfast_metastore::Version;
+use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::history::HistoryCheck;
-use crate::directories::LedgerDirectories;
-use crate::store::{Presence, Store};
+use super::moved_replicas::{Claims, Eraser, Failure};
+use crate::directories::{LedgerDirectories, mirror_file};
+use crate::service::writers::Writers;
+use crate::store::Store;
+use crate::store::maintenance::compaction::FreeSpace;
 
-/// How often all records of deletions are read again. An entry may arrive after its ledger was
-/// deleted, at a bookie that had nothing of the ledger then.
-const ROUND: Duration = Duration::from_secs(3600);
+mod deleted_ledgers;
+#[cfg(test)]
+mod tests;
+
+/// How long departures accumulate before a round.
+const DELAY: Duration = Duration::from_secs(2);
+/// The backoff between rounds without new departures.
+const BACKOFF: Backoff = Backoff::from_millis(2000, 30_000);
+/// How often the stores are compared although no departure was missed.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long after a deletion an entry may still arrive. Then no writer uses the ledger any more.
 const LATE_MAX: Duration = Duration::from_secs(1800);
-/// The timeout for asking a store which ledgers it has.
+/// The shortest time between two checkpoints for deletions, unless free space is low. A checkpoint rewrites the rows of
+/// all ledgers that are being written, however little was deleted.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// The timeout of a request to a store.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a deletion waits for the mirror of the catalog. After an outage, all bookies scan the catalog at once.
-const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many ledgers are collected at once.
-const LEDGERS_MAX: usize = 256;
-const _: () = assert!(2 * LEDGERS_MAX <= TRANSACTION_OPERATIONS_MAX);
+/// The timeout of the checkpoint before a comparison.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many ledgers are handled together.
+const BATCH_LEDGERS: usize = 1024;
 
-/// Collects deleted ledgers for as long as the bookie runs.
-pub(crate) async fn run(
-    catalog: Catalog,
-    history: HistoryCheck,
-    bookie: BookieId,
-    directories: LedgerDirectories,
-) {
-    let collector = Collector {
-        catalog,
-        history,
-        bookie,
-        directories,
-        has_skipped_store: AtomicBool::new(false),
-    };
-    let mut earlier_round = None;
-    let mut backoff = Backoff::from_millis(2000, 5000);
-    loop {
-        match timeout(ROUND, collector.collect_all(&mut earlier_round)).await {
-            // A round follows new deletions until it times out, so this is its regular end.
-            Err(_) => backoff.reset(),
-            Ok(Err(why)) => {
-                tracing::warn!(why, "garbage collection failed, retrying");
-                backoff.wait().await;
-            }
-        }
-    }
+/// The parts of a bookie that garbage collection works on.
+pub(crate) struct CollectedBookie {
+    pub(crate) id: BookieId,
+    pub(crate) catalog: Catalog,
+    pub(crate) history: HistoryCheck,
+    pub(crate) directories: LedgerDirectories,
+    pub(crate) writers: Writers,
+    pub(crate) claims: Claims,
 }
 
 struct Collector {
-    catalog: Catalog,
-    history: HistoryCheck,
-    bookie: BookieId,
-    directories: LedgerDirectories,
-    /// Whether a store failed or timed out, so that the round must be repeated.
-    has_skipped_store: AtomicBool,
+    bookie: CollectedBookie,
+    stores: Vec<CollectedStore>,
+    /// The ledgers for the next round.
+    departed: BTreeSet<LedgerId>,
+    next_comparison_at: Instant,
+    /// The revision at which an earlier comparison of all stores began, and when it ended.
+    earlier_comparison: Option<(Version, Instant)>,
+    /// The version up to which this process has removed the deletion records.
+    removed_up_to: Option<Version>,
+}
+
+struct CollectedStore {
+    store: Store,
+    free_space: watch::Receiver<FreeSpace>,
+    /// Whether the store may have missed departures.
+    must_compare: bool,
+    /// Whether the store has failed or timed out in this round. It is skipped then, so that the others are collected.
+    has_failed: bool,
+    has_unindexed_deletions: bool,
+    next_checkpoint_at: Instant,
+}
+
+/// Collects garbage for as long as the bookie runs. `abandoned` has the ledgers whose pulls were not published.
+pub(crate) async fn run(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<LedgerId>) {
+    let mut updates = bookie.catalog.subscribe_to_departures(bookie.id);
+    let mut collector = Collector::new(bookie);
+    let mut missed_deletions = JoinSet::new();
+    let mut backoff = BACKOFF;
+    let mut next_round_at = Instant::now() + DELAY;
+    loop {
+        let departed = tokio::select! {
+            Some(ledger) = abandoned.recv() => vec![ledger],
+            Some(Ok(deleted)) = missed_deletions.join_next() => deleted,
+            update = updates.next() => match update {
+                Ok(Update::Changes(departed)) => departed,
+                // The subscription has started afresh, so any ledger may have left this bookie unnoticed.
+                Ok(Update::Snapshot(())) => {
+                    collector.compare_all();
+                    let CollectedBookie { id, directories, .. } = &collector.bookie;
+                    missed_deletions = JoinSet::new();
+                    missed_deletions.spawn(mirrored_deletions(*id, directories.clone()));
+                    backoff.reset();
+                    next_round_at = Instant::now();
+                    continue;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot watch the bookie's replicas, retrying");
+                    continue;
+                }
+            },
+            () = sleep_until(next_round_at) => {
+                if let Err(error) = collector.round().await {
+                    tracing::warn!(%error, "garbage collection failed, retrying");
+                }
+                next_round_at = Instant::now() + backoff.next_delay();
+                continue;
+            }
+        };
+
+        if !departed.is_empty() {
+            // We let more departures accumulate, unless a writer may still be getting confirmations for a deleted ledger.
+            let writers = &collector.bookie.writers;
+            let has_writer = departed.iter().any(|ledger| writers.resumes_at(*ledger).is_some());
+            let delay = if has_writer { Duration::ZERO } else { DELAY };
+            next_round_at = next_round_at.min(Instant::now() + delay);
+            collector.departed.extend(departed);
+            backoff.reset();
+        }
+    }
+}
+
+/// Returns the deleted ledgers that named the bookie and have no tombstone here, once its mirror is current.
+///
+/// Suppose that a ledger is created and deleted while the bookie is down. No comparison finds it, because the bookie has
+/// nothing of it. But its writer may still send entries, which only a tombstone refuses.
+async fn mirrored_deletions(bookie: BookieId, directories: LedgerDirectories) -> Vec<LedgerId> {
+    // After a change of the metastore, the mirror takes a moment to notice that it has missed changes too.
+    sleep(DELAY).await;
+    while !directories.has_mirror() {
+        sleep(DELAY).await;
+    }
+
+    let mut deleted = BTreeSet::new();
+    for directory in directories.open_directories() {
+        deleted
+            .extend(directory.on_disk(move |disk| mirror_file::deletions_of(&*disk, bookie)).await);
+    }
+    let mut absent = Vec::new();
+    for ledger in deleted {
+        if deleted_ledgers::is_absent(&directories, ledger).await {
+            absent.push(ledger);
+        }
+    }
+    absent
 }
 
 impl Collector {
-    /// Collects all ledgers that were deleted, and then follows new deletions. `earlier_round` records the revision
-    /// that an earlier round has reached, and when.
-    async fn collect_all(
-        &self,
-        earlier_round: &mut Option<(Version, Instant)>,
-    ) -> Result<Infallible, String> {
-        let mut deletions = self.catalog.subscribe_to_deletions();
-        loop {
-            match deletions.next().await.map_err(|error| error.to_string())? {
-                // A snapshot has only the first page of the existing deletion records.
-                Update::Snapshot((first_page, read_at)) => {
-                    self.collect_from(first_page, read_at, earlier_round).await?
-                }
-                Update::Changes(deleted) => {
-                    self.collect(&deleted).await?;
-                    // If a store was skipped, we fail, so that the caller starts a new round.
-                    self.check_complete()?;
-                }
-            }
+    fn new(bookie: CollectedBookie) -> Self {
+        let now = Instant::now();
+        let mut stores = Vec::new();
+        for (store, free_space) in bookie.directories.stores_with_free_space() {
+            stores.push(CollectedStore {
+                store: store.clone(),
+                free_space,
+                must_compare: false,
+                has_failed: false,
+                has_unindexed_deletions: false,
+                next_checkpoint_at: now,
+            });
+        }
+        Self {
+            bookie,
+            stores,
+            departed: BTreeSet::new(),
+            next_comparison_at: now + COMPARISON_INTERVAL,
+            earlier_comparison: None,
+            removed_up_to: None,
         }
     }
 
-    /// Collects all deleted ledgers, beginning with their first page, which has the revision `read_at`.
-    ///
-    /// `earlier_round` has the revision that an earlier round has collected, and when. It is `None` in the first round.
-    async fn collect_from(
-        &self,
-        mut page: Vec<DeletedLedger>,
-        read_at: Version,
-        earlier_round: &mut Option<(Version, Instant)>,
-    ) -> Result<(), String> {
-        let to_message = |error: CatalogError| error.to_string();
-        while let Some(last) = page.last() {
-            let last = last.ledger;
-            self.collect(&page).await?;
-            (page, _) = self.catalog.deleted_ledgers(Some(last)).await.map_err(to_message)?;
+    fn compare_all(&mut self) {
+        for state in &mut self.stores {
+            state.must_compare = true;
         }
-        // The round does not count if it has skipped a store.
-        self.check_complete()?;
+        self.next_comparison_at = Instant::now() + COMPARISON_INTERVAL;
+    }
 
-        // An entry may arrive up to `LATE_MAX` after its ledger was deleted. So a deletion record is given up only when
-        // a second round, at least that much later, has collected the ledger again.
-        match *earlier_round {
-            None => *earlier_round = Some((read_at, Instant::now())),
-            Some((earlier_revision, reached_at)) if reached_at.elapsed() >= LATE_MAX => {
-                *earlier_round = Some((read_at, Instant::now()));
-                self.remove_records(earlier_revision).await.map_err(to_message)?;
-            }
-            // The earlier round is too recent, so we keep it for a later one.
-            Some(_) => {}
+    /// Handles the departures since the last round, and those that the comparisons find.
+    async fn round(&mut self) -> Result<(), Failure> {
+        if Instant::now() >= self.next_comparison_at {
+            self.compare_all();
+        }
+        for state in &mut self.stores {
+            state.has_failed = false;
+        }
+
+        let compares_all = self.stores.iter().all(|state| state.must_compare);
+        let departed = mem::take(&mut self.departed);
+        let collected = self.collect(&departed).await;
+        for state in &mut self.stores {
+            state.checkpoint_if_due().await;
+        }
+        let compared_at = collected.inspect_err(|_| self.departed.extend(departed))?;
+
+        for state in &mut self.stores {
+            state.must_compare = state.has_failed;
+        }
+        let is_complete = compares_all && !self.stores.iter().any(|state| state.has_failed);
+        if is_complete && let Some(revision) = compared_at {
+            self.report_progress(revision).await?;
         }
         Ok(())
     }
 
-    /// Removes the deletion records up to this version that no bookie needs any more.
-    async fn remove_records(&self, collected_up_to: Version) -> Result<(), CatalogError> {
+    /// Deletes or erases what it can of the departed ledgers. If it has compared any store, returns the revision at
+    /// which that began.
+    async fn collect(&mut self, departed: &BTreeSet<LedgerId>) -> Result<Option<Version>, Failure> {
+        let mut may_be_deleted = departed.clone();
+        let mut may_be_moved = departed.clone();
+        let mut compared_at = None;
+
+        // A comparison reads the index, so we first write the latest ledgers to it. A store that keeps failing thus
+        // costs the metastore nothing.
+        for state in self.stores.iter_mut().filter(|state| state.must_compare) {
+            let checkpointed = timeout(CHECKPOINT_TIMEOUT, state.store.checkpoint()).await;
+            state.unless_failed(checkpointed.unwrap_or_else(|_| Err(timed_out())));
+        }
+        if self.stores.iter().any(CollectedStore::can_compare) {
+            // A ledger that was deleted up to this revision is not in the listing.
+            compared_at = Some(Version::new(self.bookie.catalog.history().await?.revision));
+            let needed = self.bookie.catalog.all_ledgers_of(self.bookie.id).await?;
+            for state in self.stores.iter_mut().filter(|state| state.can_compare()) {
+                for (ledger, has_entries) in state.ledgers_except(&needed).await {
+                    may_be_deleted.insert(ledger);
+                    if has_entries {
+                        may_be_moved.insert(ledger);
+                    }
+                }
+            }
+        }
+
+        let deleted = self.collect_deleted(&Vec::from_iter(may_be_deleted)).await?;
+        self.erase_moved(&Vec::from_iter(may_be_moved.difference(&deleted).copied())).await;
+        Ok(compared_at)
+    }
+
+    /// Erases the spare replicas among some ledgers, and keeps the undecided ones for the next round.
+    async fn erase_moved(&mut self, ledgers: &[LedgerId]) {
+        let CollectedBookie { id, catalog, history, writers, claims, .. } = &self.bookie;
+        let eraser = Eraser { catalog, history, bookie: *id, writers, claims };
+        for state in &mut self.stores {
+            for batch in ledgers.chunks(BATCH_LEDGERS) {
+                let live = state.live_ledgers(batch).await;
+                if let Err(error) = eraser.erase(&state.store, live, &mut self.departed).await {
+                    tracing::warn!(%error, "cannot remove moved replicas, retrying");
+                    self.departed.extend(ledgers);
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Notes that no store has anything left of the ledgers that were deleted up to a revision.
+    ///
+    /// An entry may arrive up to `LATE_MAX` after its ledger was deleted. So the bookie gives a deletion record up only
+    /// when a second comparison, at least that much later, has ended too.
+    async fn report_progress(&mut self, compared_at: Version) -> Result<(), CatalogError> {
+        let comparison = (compared_at, Instant::now());
+        let (earlier_revision, ended_at) = *self.earlier_comparison.get_or_insert(comparison);
         // An unavailable directory may still have entries of these ledgers, so the records must stay until it is back.
-        if !self.directories.has_unavailable() {
-            // Each bookie reports how far it has collected, and a record is removed once all have reached it.
-            self.catalog.set_collected(self.bookie, collected_up_to).await?;
-            let records = self.catalog.remove_collected_deletions().await?;
+        if ended_at.elapsed() < LATE_MAX || self.bookie.directories.has_unavailable() {
+            return Ok(());
+        }
+        let CollectedBookie { id, catalog, .. } = &self.bookie;
+        catalog.set_collected(*id, earlier_revision).await?;
+        self.earlier_comparison = Some(comparison);
+
+        // One bookie removes the records for all. It needs no substitute, because they wait for its progress anyway.
+        if catalog.bookies().await?.first() != Some(id) {
+            return Ok(());
+        }
+        let collected = catalog.collected_by_all().await?;
+        if let Some(version) = collected
+            && collected != self.removed_up_to
+        {
+            let records = catalog.remove_deletions(version).await?;
+            self.removed_up_to = collected;
             if records > 0 {
                 tracing::info!(records, "removed deletion records that all bookies have processed");
             }
         }
         Ok(())
     }
+}
 
-    /// Fails if a store was skipped, after the others were collected.
-    fn check_complete(&self) -> Result<(), String> {
-        if self.has_skipped_store.swap(false, Ordering::Relaxed) {
-            return Err("a data directory has failed or timed out".to_owned());
-        }
-        Ok(())
+impl CollectedStore {
+    const fn can_compare(&self) -> bool {
+        self.must_compare && !self.has_failed
     }
 
-    /// Deletes what this bookie has of some deleted ledgers, once the metastore has confirmed each deletion and has
-    /// passed the check of its history.
-    async fn collect(&self, deleted: &[DeletedLedger]) -> Result<(), String> {
-        let mut has_waited = false;
-        for batch in deleted.chunks(LEDGERS_MAX) {
-            let due = self.due(batch).await;
-            if due.is_empty() {
-                continue;
+    /// Returns the store's response. After a refusal, skips the store for the rest of the round.
+    fn unless_failed<T>(&mut self, response: Result<T, Refusal>) -> Option<T> {
+        if let Err(refusal) = &response
+            && !mem::replace(&mut self.has_failed, true)
+        {
+            tracing::warn!(%refusal, "garbage collection failed in a data directory, retrying");
+        }
+        response.ok()
+    }
+
+    /// Returns those of `ledgers` that the store has live records of; none if it has failed.
+    async fn live_ledgers(&mut self, ledgers: &[LedgerId]) -> Vec<LedgerId> {
+        if self.has_failed || ledgers.is_empty() {
+            return Vec::new();
+        }
+        let live = in_time(self.store.live_ledgers(ledgers.to_vec())).await;
+        self.unless_failed(live).unwrap_or_default()
+    }
+
+    /// Returns the live ledgers in the index that are not among the sorted `needed` ones, each with whether it has
+    /// entries.
+    async fn ledgers_except(&mut self, needed: &[LedgerId]) -> Vec<(LedgerId, bool)> {
+        let mut others = Vec::new();
+        let mut after = None;
+        loop {
+            let page = in_time(self.store.indexed_ledgers(after)).await;
+            let Some((ledgers, next_after)) = self.unless_failed(page) else { return others };
+            others.extend(ledgers.into_iter().filter(|(id, _)| needed.binary_search(id).is_err()));
+            if next_after.is_none() {
+                return others;
             }
-            // One wait covers all batches, so a mirror that hangs costs only one timeout.
-            if !has_waited {
-                self.wait_for_mirror(deleted).await;
-                has_waited = true;
-            }
-            let confirmed = self.catalog.confirm_deletions(&due).await;
-            let confirmed = confirmed.map_err(|error| error.to_string())?;
-            self.history.verify().await.map_err(|error| error.to_string())?;
-            self.delete(confirmed).await.map_err(|refusal| refusal.to_string())?;
-        }
-        Ok(())
-    }
-
-    /// Waits until the mirror of the catalog has these deletions, because a tombstone alone does not tell a restore
-    /// whether a log was trimmed or deleted. A mirror that fails ends the wait, and the timeout ends the wait for one
-    /// that hangs, so that a full disk is still freed.
-    async fn wait_for_mirror(&self, deleted: &[DeletedLedger]) {
-        if let Some(needed) = deleted.iter().map(|deleted| deleted.version.get()).max() {
-            let _ = timeout(MIRROR_TIMEOUT, self.directories.until_mirrored(needed)).await;
+            after = next_after;
         }
     }
 
-    /// Returns the deletions that this bookie has not carried out: it has live records of the
-    /// ledger, or would still accept adds to it.
-    async fn due(&self, deleted: &[DeletedLedger]) -> Vec<DeletedLedger> {
-        let ledgers: Vec<LedgerId> = deleted.iter().map(|deleted| deleted.ledger).collect();
-        let mut due = BTreeSet::new();
-        // These ids may belong to another ledger in at least one store.
-        let mut ambiguous = BTreeSet::new();
-        for store in self.directories.stores() {
-            let live = BTreeSet::from_iter(self.live_ledgers(store, ledgers.clone()).await);
-            let live_deletions = deleted.iter().filter(|deletion| live.contains(&deletion.ledger));
-            let comparisons = live_deletions.map(|deletion| self.is_same(store, deletion));
-            for (ledger, is_same) in join_all(comparisons).await {
-                if is_same {
-                    due.insert(ledger);
-                } else {
-                    ambiguous.insert(ledger);
-                }
-            }
+    /// Lets the store drop the journal files that have no live records left, and compact the others.
+    async fn checkpoint_if_due(&mut self) {
+        let is_due = Instant::now() >= self.next_checkpoint_at || self.free_space.borrow().is_low;
+        if self.has_unindexed_deletions && is_due {
+            self.has_unindexed_deletions = in_time(self.store.checkpoint()).await.is_err();
+            self.next_checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
         }
-        due.retain(|ledger| !ambiguous.contains(ledger));
-
-        // A bookie of the ledger that has no record of it needs a tombstone, which refuses late adds.
-        for DeletedLedger { ledger, bookies, .. } in deleted {
-            if bookies.contains(&self.bookie) && self.is_absent(*ledger).await {
-                due.insert(*ledger);
-            }
-        }
-        deleted.iter().filter(|deleted| due.contains(&deleted.ledger)).cloned().collect()
-    }
-
-    /// Returns those of `ledgers` that a store has live records of. Skips a store that has failed or hangs, so that the
-    /// other stores are still collected.
-    async fn live_ledgers(&self, store: &Store, ledgers: Vec<LedgerId>) -> Vec<LedgerId> {
-        if let Ok(Ok(live)) = timeout(RESPONSE_TIMEOUT, store.live_ledgers(ledgers)).await {
-            return live;
-        }
-        self.has_skipped_store.store(true, Ordering::Relaxed);
-        Vec::new()
-    }
-
-    /// Returns whether a store's records certainly belong to the deleted ledger, and not to another one with the same
-    /// id.
-    async fn is_same(&self, store: &Store, deleted: &DeletedLedger) -> (LedgerId, bool) {
-        let ledger = LedgerIdentity { id: deleted.ledger, creation: deleted.writer };
-        let verified = timeout(RESPONSE_TIMEOUT, store.verify(ledger)).await;
-        let has_responded = matches!(verified, Ok(Ok(()) | Err(Refusal::OtherWriter)));
-        if !has_responded {
-            self.has_skipped_store.store(true, Ordering::Relaxed);
-        }
-        (deleted.ledger, verified == Ok(Ok(())))
-    }
-
-    /// Returns whether the bookie certainly has no record of a ledger, not even its tombstone.
-    /// While that is uncertain, the writer of the ledger is refused anyway.
-    async fn is_absent(&self, ledger: LedgerId) -> bool {
-        let Ok(store) = self.directories.find_by_id(ledger).await else { return false };
-        store.presence(ledger).await == Ok(Presence::Absent)
-    }
-
-    /// Deletes ledgers from each store that has them, and writes tombstones for those that no store has.
-    async fn delete(&self, ledgers: Vec<LedgerId>) -> Result<(), Refusal> {
-        for store in self.directories.stores() {
-            let live = self.live_ledgers(store, ledgers.clone()).await;
-            if !live.is_empty() {
-                try_join_all(live.iter().map(|ledger| store.delete(*ledger))).await?;
-                // The checkpoint lets the store drop the journal files that have no live records left.
-                store.checkpoint().await?;
-                tracing::info!(ledgers = live.len(), "garbage-collected deleted ledgers");
-            }
-        }
-
-        for ledger in ledgers {
-            if let Err(refusal) = self.refuse_late_adds(ledger).await {
-                tracing::debug!(%ledger, %refusal, "cannot write a tombstone, retrying next round");
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes the tombstone of a deleted ledger that the bookie has no record of.
-    async fn refuse_late_adds(&self, ledger: LedgerId) -> Result<(), Refusal> {
-        let store = self.directories.assign_by_id(ledger).await?;
-        if store.presence(ledger).await? != Presence::Absent {
-            return Ok(());
-        }
-        store.delete(ledger).await
     }
 }
 
-#[cfg(test)]
-pub(super) mod tests {
-    use std::sync::Arc;
+/// Waits for the response of a store, whose disk may hang.
+async fn in_time<T>(request: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+    timeout(RESPONSE_TIMEOUT, request).await.unwrap_or_else(|_| Err(timed_out()))
+}
 
-    use inkfast_catalog::Cookie;
-    use inkfast_disk::{Disk, Executor, MemoryDisk};
-    use inkfast_metastore::MemoryMetastore;
-    use inkfast_protocol::gate::AddSource;
-    use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerMetadata, Replication, WriterId};
-    use tokio::sync::mpsc;
-    use tokio::time::sleep;
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::directories::ownership::Directory;
-    use crate::journal;
-    use crate::memory_budget::DEFAULT_BYTES;
-    use crate::store::{AddRequest, no_ledger_ids};
-
-    const BOOKIE: BookieId = BookieId(Uuid::from_u128(1));
-    const WRITER: WriterId = WriterId(Uuid::from_u128(2));
-
-    /// Stores an entry of a writer, and starts to collect a ledger with its id that was created by `WRITER`.
-    pub(crate) async fn collect_beside(
-        writer: Option<WriterId>,
-    ) -> (Catalog, LedgerDirectories, LedgerId) {
-        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        journal::create(&*disk, Uuid::from_u128(9)).unwrap();
-        let usable = vec![(Directory { path: "d".into(), disk }, Uuid::from_u128(9))];
-        let (executor, ids) = (Executor::Inline, no_ledger_ids());
-        let opened = LedgerDirectories::open(usable, vec![], None, DEFAULT_BYTES, executor, ids);
-        let directories = opened.await.unwrap().directories;
-        let metastore = Arc::new(MemoryMetastore::new());
-        let catalog = Catalog::new(metastore.clone());
-        catalog.add_cookie(BOOKIE, &Cookie::default()).await.unwrap();
-        let ledger = catalog.next_ledger_id().await.unwrap();
-        if let Some(id) = writer {
-            let (entry, last_add_confirmed) = (EntryId::FIRST, None);
-            let header =
-                EntryHeader { ledger, entry, last_add_confirmed, length: 0, written_at_ms: 0 };
-            let source = Arc::new(AddSource::Writer { id, fragment: "brief".into() });
-            let mut requests = vec![AddRequest::first(&source, Entry::encode(header, b""))];
-            let (outcomes, mut received) = mpsc::unbounded_channel();
-            directories.store(0).add(&mut requests, &outcomes).await.unwrap();
-            received.recv().await.unwrap().result.unwrap();
-        }
-        let replication = Replication::new(1, 1, 1).unwrap();
-        let metadata = LedgerMetadata::new(ledger, WRITER, replication, vec![BOOKIE]);
-        catalog.create(&metadata).await.unwrap();
-        catalog.delete(ledger).await.unwrap();
-        let history = HistoryCheck::load(metastore, Vec::new(), executor).await;
-        tokio::spawn(run(catalog.clone(), history, BOOKIE, directories.clone()));
-        (catalog, directories, ledger)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_entries_of_another_ledger_with_the_same_id_are_kept() {
-        for (writer, is_kept) in [(WRITER, false), (WriterId(Uuid::nil()), true)] {
-            let (_, directories, ledger) = collect_beside(Some(writer)).await;
-            sleep(ROUND / 2).await;
-            assert_eq!(directories.store(0).status(ledger).await.is_ok(), is_kept);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_deletion_waits_for_a_slow_mirror_but_not_for_ever() {
-        let (_, directories, ledger) = collect_beside(Some(WRITER)).await;
-        sleep(Duration::from_secs(20)).await;
-        assert!(directories.store(0).status(ledger).await.is_ok());
-        sleep(Duration::from_secs(20)).await;
-        assert_eq!(directories.store(0).status(ledger).await.err(), Some(Refusal::Deleted));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn deletion_records_are_removed_after_another_round() {
-        let (catalog, directories, ledger) = collect_beside(None).await;
-        let records = async || catalog.deleted_ledgers(None).await.unwrap().0.len();
-        sleep(ROUND / 2).await;
-        assert_eq!(records().await, 1);
-        assert_eq!(directories.store(0).status(ledger).await.err(), Some(Refusal::Deleted));
-        sleep(ROUND).await;
-        assert_eq!(records().await, 0);
-    }
+fn timed_out() -> Refusal {
+    Refusal::Unknown("the data directory has timed out".to_owned())
 }

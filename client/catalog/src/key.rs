@@ -109,7 +109,7 @@ keys! {
     Request(request: Uuid) = "requests/" => LedgerId, All, Ledger, Ledger;
     /// lists a bookie's replica of a ledger, and [what is known about it](crate::incomplete).
     Replica(bookie: BookieId, ledger: LedgerId) = "holdings/" => MissingEntries, All, Ledger, LedgerOrOwn;
-    /// the last metadata of a deleted ledger, whose entries the bookies may delete.
+    /// the last metadata of a deleted ledger, without the custom part. The bookies may delete its entries.
     Deleted(ledger: LedgerId) = "deleted/" => LedgerMetadata, All, Ledger, LedgerOrDelete;
     /// the [moves](crate::moves) of a ledger's replicas that are planned or in progress.
     Intent(ledger: LedgerId) = "intents/" => Intent, All, No, Conditional;

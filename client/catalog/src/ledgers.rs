@@ -332,10 +332,12 @@ pub(crate) fn without_ledger(
     metadata: &LedgerMetadata,
 ) -> Result<Transaction, CatalogError> {
     let id = metadata.ledger;
+    // Every mirror gets the record, and nothing reads its custom metadata.
+    let record = LedgerMetadata { custom: BTreeMap::new(), ..metadata.clone() };
     let mut transaction = transaction
         .remove(Key::Ledger(id), store_version(version))
         .delete(Key::namespace_of(metadata))
-        .put(Key::Deleted(id), metadata.encode()?);
+        .put(Key::Deleted(id), record.encode()?);
     for bookie in metadata.bookies() {
         transaction = transaction.delete(Key::Replica(bookie, id));
     }

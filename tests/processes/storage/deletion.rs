@@ -3,7 +3,7 @@
 use futures::TryStreamExt;
 use inkfast::ledger::{EntryId, LedgerReader, LedgerWriter};
 use inkfast::{Client, Error};
-use inkfast_metastore::Transaction;
+use inkfast_metastore::{Scan, Transaction};
 
 use super::{append, create, library};
 use crate::harness::{Cluster, Library, wait_until};
@@ -111,15 +111,19 @@ fn a_restarted_bookie_is_used_again_after_ledger_0_was_deleted() {
 /// No bookie knows the ledger, so each must learn of the deletion from the metastore.
 #[test]
 fn a_ledger_deleted_before_its_first_entry_rejects_appends() {
-    let cluster = Cluster::start(BOOKIES);
+    let mut cluster = Cluster::start(BOOKIES);
     let (library, client) = library(&cluster);
     let writer = library.run(create(&client, BOOKIES, BOOKIES)).unwrap();
     library.run(client.delete_ledger(writer.id())).unwrap();
-    // A bookie that has noticed a later deletion has also noticed this one.
-    for _ in 0..2 {
+    // A bookie that has begun a second round of later deletions has ended the round of this one.
+    for round in 1..=2 {
         let later = library.run(OpenLedger::create(&client)).unwrap();
         library.run(client.delete_ledger(later.writer.id())).unwrap();
-        wait_until("the deletion is noticed", || later.is_reported_deleted(&library));
+        for bookie in &mut cluster.bookies {
+            wait_until("the bookie has collected the ledger", || {
+                bookie.process().log().matches("collected deleted ledgers").count() >= round
+            });
+        }
     }
     let error = library.run(append(&writer, 0..1, payload_bytes)).unwrap_err();
     assert!(matches!(error, Error::Fenced(_)), "{error}");
@@ -134,8 +138,14 @@ fn a_deletion_record_of_an_existing_ledger_erases_nothing() {
     let store = library.store();
     let key = |folder: &str| format!("{folder}/{:016}", id.get());
     let listed = library.run(store.get(&key("ledgers"))).unwrap().unwrap();
-    let record = Transaction::new().put(key("deleted"), listed.value);
-    library.run(store.commit(record)).unwrap();
+    // A bookie looks up the deletion record only if the record of its replica is gone too.
+    let mut forgery = Transaction::new().put(key("deleted"), listed.value);
+    let mut repair = Transaction::new();
+    for replica in library.run(store.scan(Scan::new("holdings/"))).unwrap().entries {
+        forgery = forgery.delete(replica.key.clone());
+        repair = repair.put(replica.key, replica.value);
+    }
+    library.run(store.commit(forgery)).unwrap();
     // A bookie that has noticed a later deletion has also noticed this one.
     let later = library.run(OpenLedger::create(&client)).unwrap();
     library.run(client.delete_ledger(later.writer.id())).unwrap();
@@ -148,6 +158,7 @@ fn a_deletion_record_of_an_existing_ledger_erases_nothing() {
         bookie.process().wait_for_log(&key("ledgers"));
     }
 
+    library.run(store.commit(repair)).unwrap();
     library.run(client.delete_ledger(id)).unwrap();
     wait_until("the deletion is noticed", || kept.is_reported_deleted(&library));
 }

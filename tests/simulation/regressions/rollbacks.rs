@@ -318,9 +318,12 @@ fn bookies_delete_nothing_for_a_rolled_back_metastore() {
         let copies = write_past_a_copy(&mut scenario, client);
         bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
         scenario.cluster.roll_back_metastore(copies);
+        // The watches of the bookies skip the revisions that they have already seen.
+        catch_up(&mut scenario, client);
         call(&mut scenario, client, async |log| log.delete().await).unwrap();
         bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, false));
-        scenario.run_for(STEP_SECONDS);
+        // A deletion first waits 30 s for the mirror, which refuses this metastore too.
+        scenario.run_for(4 * STEP_SECONDS);
         assert_recoverable(&mut scenario, client);
     });
 }

@@ -58,17 +58,17 @@ impl Store {
         self.query(index, find).await
     }
 
-    /// Reads the page of the index's ledgers that follows `after`. Returns those that have entries, and the `after` for
-    /// the next page, which is `None` if no ledger is left.
-    pub(crate) async fn ledgers_with_entries(
+    /// Reads the page of the index's ledgers that follows `after`. Returns those that are not deleted, each with whether
+    /// it has entries. Also returns the `after` for the next page, which is `None` if no ledger is left.
+    pub(crate) async fn indexed_ledgers(
         &self,
         after: Option<LedgerId>,
-    ) -> Result<(Vec<LedgerId>, Option<LedgerId>), Refusal> {
+    ) -> Result<(Vec<(LedgerId, bool)>, Option<LedgerId>), Refusal> {
         let find = move |index: &Index| index.ledgers(after, LEDGERS_PER_TURN);
         let page = self.query(self.index()?, find).await?;
         let next_after = page.last().map(|(id, _)| *id);
-        let with_entries = page.into_iter().filter(|(_, stored)| stored.last.is_some());
-        Ok((with_entries.map(|(id, _)| id).collect(), next_after))
+        let live = page.into_iter().filter(|(_, stored)| !stored.deleted);
+        Ok((live.map(|(id, stored)| (id, stored.last.is_some())).collect(), next_after))
     }
 
     /// Fences ledgers whose entries are to be removed. Leaves out those that were deleted, and so have no entries.

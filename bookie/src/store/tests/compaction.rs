@@ -313,13 +313,13 @@ async fn removed_entries_free_their_journal_files_and_are_unknown() {
     world.add(&writer(2), &entry(8, 0, "kept")).await.unwrap();
     let journal_files = world.journal_file_names();
     world.store.checkpoint().await.unwrap();
-    let both = vec![ledger(7), ledger(8)];
-    assert_eq!(world.store.ledgers_with_entries(None).await, Ok((both, Some(ledger(8)))));
+    let both = vec![(ledger(7), true), (ledger(8), true)];
+    assert_eq!(world.store.indexed_ledgers(None).await, Ok((both, Some(ledger(8)))));
     world.remove_entries(&[7]).await;
     world.store.leave_journal_file().await.unwrap();
     assert_eq!(
-        world.store.ledgers_with_entries(None).await,
-        Ok((vec![ledger(8)], Some(ledger(8))))
+        world.store.indexed_ledgers(None).await,
+        Ok((vec![(ledger(7), false), (ledger(8), true)], Some(ledger(8))))
     );
     let world = world.crash().await;
     assert!(world.journal_file_names().len() < journal_files.len(), "{journal_files:?}");
