@@ -9,7 +9,7 @@
 pub use latencies::Latencies;
 pub use patience::Patience;
 pub use ranking::Ranking;
-pub use wait::{Limits, Link, Timer, Wait};
+pub use wait::{Limits, NetworkPath, Timer, Wait};
 
 mod latencies;
 mod patience;

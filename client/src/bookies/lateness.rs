@@ -1,7 +1,7 @@
 //! Runs the timers that the protocol's [policy](inkfast_protocol::policy) sets for reads, on the client's clock.
 
 use inkfast_protocol::BookieId;
-use inkfast_protocol::policy::{Limits, Link, Timer, Wait};
+use inkfast_protocol::policy::{Limits, NetworkPath, Timer, Wait};
 use inkfast_wire::StallTimer;
 use tokio::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ impl Connections {
 
     /// Returns when a bookie is late. Link progress is no excuse here, because the slow link may be that of the bookie.
     pub(crate) fn lateness(&self, bookie: BookieId, wait: Wait, limits: Limits) -> Expiry {
-        let link = Link {
+        let link = NetworkPath {
             transit_time: self.read_transit_time(bookie),
             is_congested: self.read_load().is_own_link_full(),
         };
@@ -39,7 +39,7 @@ impl Connections {
         link_progressed_at: Option<Instant>,
     ) -> Expiry {
         let limits = Limits { silence: self.deadlines().read, entry: self.deadlines().quorum };
-        let link = Link {
+        let link = NetworkPath {
             transit_time: self.read_transit_time(bookie),
             is_congested: link_progressed_at.is_some(),
         };

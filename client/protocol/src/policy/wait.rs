@@ -33,7 +33,7 @@ pub struct Limits {
 
 /// What the client knows about the path from a bookie.
 #[derive(Clone, Copy, Debug)]
-pub struct Link {
+pub struct NetworkPath {
     /// How long the network may delay a response.
     pub transit_time: Duration,
     /// Whether responses queue for the link.
@@ -59,8 +59,12 @@ impl Wait {
 
     /// Returns the timers after which another bookie is asked. `link` counts as congested only if the congestion is on
     /// the client's side, where a second request would take bandwidth from the first one.
-    pub fn lateness(&self, limits: Limits, link: Link) -> impl Iterator<Item = Timer> + use<> {
-        let Link { transit_time, is_congested } = link;
+    pub fn lateness(
+        &self,
+        limits: Limits,
+        link: NetworkPath,
+    ) -> impl Iterator<Item = Timer> + use<> {
+        let NetworkPath { transit_time, is_congested } = link;
         let silence = Timer {
             since: self.heard_at,
             timeout: if is_congested { limits.entry } else { limits.silence.min(limits.entry) },
@@ -75,8 +79,12 @@ impl Wait {
 
     /// Returns the timers after which the request is given up. `link` counts as congested if it has been so at any time
     /// of the request.
-    pub fn failure(&self, limits: Limits, link: Link) -> impl Iterator<Item = Timer> + use<> {
-        let Link { transit_time, is_congested } = link;
+    pub fn failure(
+        &self,
+        limits: Limits,
+        link: NetworkPath,
+    ) -> impl Iterator<Item = Timer> + use<> {
+        let NetworkPath { transit_time, is_congested } = link;
         let factor = if is_congested { CONGESTED_SILENCE_FACTOR } else { 1 };
         let timeout = limits.silence.saturating_mul(factor);
         let silence = Timer { since: self.heard_at, timeout, transit_time };
@@ -107,7 +115,7 @@ mod tests {
         let at = |count| start + millis(count);
         // Returns the milliseconds after which the bookie is late, and after which the request fails.
         let expiries = |wait: Wait, is_congested| {
-            let link = Link { transit_time: millis(30), is_congested };
+            let link = NetworkPath { transit_time: millis(30), is_congested };
             let end = |timer: Timer| {
                 (timer.since + timer.timeout + timer.transit_time - start).as_millis()
             };
