@@ -139,7 +139,8 @@ impl Runner {
         // The command reads only some ledgers, and must reach the same verdict.
         let in_use = cluster.ledgers.iter().flat_map(|ledger| ledger.bookies()).collect();
         let concerned = stop::concerned_bookies(&bookies.roster(), &in_use, &stopped);
-        let mut read = cluster.ledgers.clone();
+        let mut read =
+            Vec::from_iter(cluster.ledgers.iter().map(stop::without_application_metadata));
         read.retain(|ledger| !ledger.bookies().is_disjoint(&concerned));
         let of_read = stop::of_bookies(&bookies, &logs, &read, &abandoned, &stopped);
         assert_eq!(of_read.reasons, found.reasons);

@@ -162,9 +162,7 @@ impl StopCheck {
         let mut observe = |ledger: &LedgerMetadata| {
             logs.observe(ledger);
             if ledger.entry_count().is_none() || !ledger.bookies().is_disjoint(stopped) {
-                // The application's custom metadata would take most of the memory.
-                let custom = ledger.placement().to_custom();
-                ledgers.push(LedgerMetadata { custom, ..ledger.clone() });
+                ledgers.push(without_application_metadata(ledger));
             }
         };
         let scope = Scope::Selected(selected);
@@ -172,12 +170,26 @@ impl StopCheck {
 
         let abandoned = found.open.abandoned().collect();
         let mut objections = of_bookies(&bookies, &logs, &ledgers, &abandoned, stopped);
+        // The audit may have found a further bookie unresponsive, whose ledgers were not read.
+        if !concerned_bookies(&bookies.roster(), &in_use, stopped).is_subset(&concerned) {
+            let reason = "a bookie has stopped responding during the check: see `inkfast status`";
+            objections.reasons.push(reason.to_owned());
+        }
         // A ledger whose metadata cannot be decoded may depend on the stopped bookies.
         if let Some(error) = found.undecodable {
             objections.reasons.push(format!("cannot check a ledger: {error}"));
         }
         Ok(objections)
     }
+}
+
+/// Returns a copy that takes little memory. It keeps Inkfast's own keys, such as the placement and the accepted losses.
+pub(crate) fn without_application_metadata(ledger: &LedgerMetadata) -> LedgerMetadata {
+    let mut copy = ledger.clone();
+    for name in ledger.application_metadata().keys() {
+        copy.custom.remove(name);
+    }
+    copy
 }
 
 /// Returns the bookies whose ledgers a stop can harm, among those that are `in_use` by any ledger.
