@@ -24,3 +24,4 @@ pub(crate) mod registration;
 pub(crate) mod replica_checks;
 mod replica_listing;
 pub(crate) mod stale_directories;
+mod store_timeout;

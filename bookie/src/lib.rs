@@ -38,8 +38,8 @@
 //!   a striped ledger has at most Qw entries.
 //! * `spare-*` is one of up to two dropped journal files, which are kept because overwriting is faster.
 //! * `bookie` and `bookie.copy` hold the bookie's identity. Either is sufficient.
-//! * `.mirror`, in one of the directories, is a copy of the metadata. The bookie rewrites it at each start, and when it
-//!   has tripled in size. `.mirror.at-<revision>` is a mirror that was set aside, until the next recovery.
+//! * `.mirror`, in one of the directories, is a copy of the metadata. The bookie continues it after a restart, and rewrites it
+//!   when it has tripled in size. `.mirror.at-<revision>` is a mirror that was set aside, until the next recovery.
 //! * `.probe` is written and synced by health checks.
 //!
 //! On Linux, the journal is written with direct I/O (`O_DIRECT` and `O_DSYNC`), in blocks of 4 KiB. If the file system

@@ -20,16 +20,18 @@ use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::history::HistoryCheck;
 use super::moved_replicas::{Claims, Eraser, Failure};
-use crate::directories::{LedgerDirectories, mirror_file};
+use super::store_timeout::{in_time, timed_out};
+use crate::directories::LedgerDirectories;
 use crate::service::writers::Writers;
 use crate::store::Store;
 use crate::store::maintenance::compaction::FreeSpace;
 
 mod deleted_ledgers;
+mod missed_deletions;
 #[cfg(test)]
 mod tests;
 
@@ -44,8 +46,6 @@ const LATE_MAX: Duration = Duration::from_secs(1800);
 /// The shortest time between two checkpoints for deletions, unless free space is low. A checkpoint rewrites the rows of
 /// all ledgers that are being written, however little was deleted.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
-/// The timeout of a request to a store.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of the checkpoint before a comparison.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many ledgers are handled together.
@@ -66,6 +66,10 @@ struct Collector {
     stores: Vec<CollectedStore>,
     /// The ledgers for the next round.
     departed: BTreeSet<LedgerId>,
+    /// Whether a deleted ledger may lack its tombstone, and no search for such ledgers has begun since.
+    may_lack_tombstones: bool,
+    /// The running search, if there is one.
+    missed_deletions: JoinSet<Vec<LedgerId>>,
     next_comparison_at: Instant,
     /// The revision at which an earlier comparison of all stores began, and when it ended.
     earlier_comparison: Option<(Version, Instant)>,
@@ -82,27 +86,26 @@ struct CollectedStore {
     has_failed: bool,
     has_unindexed_deletions: bool,
     next_checkpoint_at: Instant,
+    /// These run beside the rounds, because a full disk holds them up until the rounds have freed space.
+    erasures: JoinSet<Result<(), Refusal>>,
 }
 
 /// Collects garbage for as long as the bookie runs. `abandoned` has the ledgers whose pulls were not published.
 pub(crate) async fn run(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<LedgerId>) {
     let mut updates = bookie.catalog.subscribe_to_departures(bookie.id);
     let mut collector = Collector::new(bookie);
-    let mut missed_deletions = JoinSet::new();
     let mut backoff = BACKOFF;
     let mut next_round_at = Instant::now() + DELAY;
     loop {
         let departed = tokio::select! {
             Some(ledger) = abandoned.recv() => vec![ledger],
-            Some(Ok(deleted)) = missed_deletions.join_next() => deleted,
+            Some(Ok(deleted)) = collector.missed_deletions.join_next() => deleted,
             update = updates.next() => match update {
                 Ok(Update::Changes(departed)) => departed,
                 // The subscription has started afresh, so any ledger may have left this bookie unnoticed.
                 Ok(Update::Snapshot(())) => {
                     collector.compare_all();
-                    let CollectedBookie { id, directories, .. } = &collector.bookie;
-                    missed_deletions = JoinSet::new();
-                    missed_deletions.spawn(mirrored_deletions(*id, directories.clone()));
+                    collector.may_lack_tombstones = true;
                     backoff.reset();
                     next_round_at = Instant::now();
                     continue;
@@ -133,31 +136,6 @@ pub(crate) async fn run(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<L
     }
 }
 
-/// Returns the deleted ledgers that named the bookie and have no tombstone here, once its mirror is current.
-///
-/// Suppose that a ledger is created and deleted while the bookie is down. No comparison finds it, because the bookie has
-/// nothing of it. But its writer may still send entries, which only a tombstone refuses.
-async fn mirrored_deletions(bookie: BookieId, directories: LedgerDirectories) -> Vec<LedgerId> {
-    // After a change of the metastore, the mirror takes a moment to notice that it has missed changes too.
-    sleep(DELAY).await;
-    while !directories.has_mirror() {
-        sleep(DELAY).await;
-    }
-
-    let mut deleted = BTreeSet::new();
-    for directory in directories.open_directories() {
-        deleted
-            .extend(directory.on_disk(move |disk| mirror_file::deletions_of(&*disk, bookie)).await);
-    }
-    let mut absent = Vec::new();
-    for ledger in deleted {
-        if deleted_ledgers::is_absent(&directories, ledger).await {
-            absent.push(ledger);
-        }
-    }
-    absent
-}
-
 impl Collector {
     fn new(bookie: CollectedBookie) -> Self {
         let now = Instant::now();
@@ -170,12 +148,15 @@ impl Collector {
                 has_failed: false,
                 has_unindexed_deletions: false,
                 next_checkpoint_at: now,
+                erasures: JoinSet::new(),
             });
         }
         Self {
             bookie,
             stores,
             departed: BTreeSet::new(),
+            may_lack_tombstones: false,
+            missed_deletions: JoinSet::new(),
             next_comparison_at: now + COMPARISON_INTERVAL,
             earlier_comparison: None,
             removed_up_to: None,
@@ -196,6 +177,12 @@ impl Collector {
         }
         for state in &mut self.stores {
             state.has_failed = false;
+            state.note_failed_erasures();
+        }
+        if self.may_lack_tombstones && self.missed_deletions.is_empty() {
+            self.may_lack_tombstones = false;
+            let CollectedBookie { id, directories, .. } = &self.bookie;
+            self.missed_deletions.spawn(missed_deletions::find(*id, directories.clone()));
         }
 
         let compares_all = self.stores.iter().all(|state| state.must_compare);
@@ -255,10 +242,16 @@ impl Collector {
         for state in &mut self.stores {
             for batch in ledgers.chunks(BATCH_LEDGERS) {
                 let live = state.live_ledgers(batch).await;
-                if let Err(error) = eraser.erase(&state.store, live, &mut self.departed).await {
-                    tracing::warn!(%error, "cannot remove moved replicas, retrying");
-                    self.departed.extend(ledgers);
-                    break;
+                match eraser.decide(&state.store, live, &mut self.departed).await {
+                    Ok(Some(erasure)) => {
+                        state.erasures.spawn(erasure.run(state.store.clone()));
+                    }
+                    Ok(None) => {}
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot remove moved replicas, retrying");
+                        self.departed.extend(ledgers);
+                        break;
+                    }
                 }
             }
         }
@@ -273,6 +266,10 @@ impl Collector {
         let (earlier_revision, ended_at) = *self.earlier_comparison.get_or_insert(comparison);
         // An unavailable directory may still have entries of these ledgers, so the records must stay until it is back.
         if ended_at.elapsed() < LATE_MAX || self.bookie.directories.has_unavailable() {
+            return Ok(());
+        }
+        // A tombstone needs its deletion record too.
+        if self.may_lack_tombstones || !self.missed_deletions.is_empty() {
             return Ok(());
         }
         let CollectedBookie { id, catalog, .. } = &self.bookie;
@@ -300,6 +297,16 @@ impl Collector {
 impl CollectedStore {
     const fn can_compare(&self) -> bool {
         self.must_compare && !self.has_failed
+    }
+
+    /// Lets a comparison find the replicas again whose erasure has failed.
+    fn note_failed_erasures(&mut self) {
+        while let Some(joined) = self.erasures.try_join_next() {
+            if let Ok(Err(error)) = joined {
+                tracing::warn!(%error, "cannot remove moved replicas, retrying");
+                self.must_compare = true;
+            }
+        }
     }
 
     /// Returns the store's response. After a refusal, skips the store for the rest of the round.
@@ -345,13 +352,4 @@ impl CollectedStore {
             self.next_checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
         }
     }
-}
-
-/// Waits for the response of a store, whose disk may hang.
-async fn in_time<T>(request: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
-    timeout(RESPONSE_TIMEOUT, request).await.unwrap_or_else(|_| Err(timed_out()))
-}
-
-fn timed_out() -> Refusal {
-    Refusal::Unknown("the data directory has timed out".to_owned())
 }

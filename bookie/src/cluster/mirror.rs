@@ -272,7 +272,8 @@ impl OpenMirror<'_> {
 /// only the eras reveal.
 fn can_continue(mirrored: HistoryPoint, history: &History) -> bool {
     let was_restored = mirrored.first_ledger != history.point().first_ledger;
-    !was_restored && mirrored.era.is_some() && history.includes(mirrored)
+    let has_known_era = mirrored.era.is_some_and(|era| history.has_era(era));
+    !was_restored && has_known_era && history.includes(mirrored)
 }
 
 fn write_error(directory: &OpenDirectory, error: &io::Error) -> String {

@@ -18,6 +18,7 @@ use inkfast_wire::Backoff;
 use parking_lot::Mutex;
 
 use super::history::HistoryCheck;
+use super::store_timeout::in_time;
 use crate::service::writers::Writers;
 use crate::store::Store;
 
@@ -53,7 +54,15 @@ struct Guards {
     _refused_repairs: Box<dyn Send + Sync>,
 }
 
-/// Erases spare replicas. An error only leaves them where they are.
+/// The spare replicas of a store, whose erasure is decided.
+#[derive(Default)]
+pub(super) struct Erasure {
+    ledgers: Vec<LedgerId>,
+    guards: Vec<Guards>,
+    bytes: u64,
+}
+
+/// Finds spare replicas. An error only leaves them where they are.
 pub(super) struct Eraser<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) history: &'a HistoryCheck,
@@ -100,7 +109,7 @@ impl Eraser<'_> {
             Verdict::Erase(erasure) => erasure,
         };
         let metadata = &*erasure.ledger;
-        match store.verify(metadata.into()).await {
+        match in_time(store.verify(metadata.into())).await {
             // The store's entries belong to another ledger with the same id.
             Err(Refusal::OtherWriter) => return Ok(Decision::Keep),
             verified => verified?,
@@ -120,16 +129,16 @@ impl Eraser<'_> {
         Ok(Decision::Erase { bytes, guards })
     }
 
-    /// Erases a store's entries of those among `ledgers` whose replicas are spare. Adds those to `undecided` that must
-    /// be judged again.
-    pub(super) async fn erase(
+    /// Returns the erasure of those among `ledgers` whose replicas in a store are spare, if there are any. Adds those to
+    /// `undecided` that must be judged again.
+    pub(super) async fn decide(
         &self,
         store: &Store,
         mut ledgers: Vec<LedgerId>,
         undecided: &mut BTreeSet<LedgerId>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Erasure>, Failure> {
         if ledgers.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         // Ledgers from before the last restore are kept. `None` means that there was no restore.
         let first_since_restore = self.catalog.first_ledger_since_restore().await?;
@@ -143,9 +152,7 @@ impl Eraser<'_> {
         // The metastore may have been restored or rolled back meanwhile.
         let history = self.history.verify().await?;
         let first_since_restore = LedgerId::new(history.point().first_ledger);
-        let mut spare = Vec::new();
-        let mut held_guards = Vec::new();
-        let mut moved_bytes = 0;
+        let mut erasure = Erasure::default();
         for (ledger, decision) in decisions {
             let is_from_before_restore = first_since_restore.is_some_and(|first| ledger < first);
             if is_from_before_restore {
@@ -157,26 +164,29 @@ impl Eraser<'_> {
                     undecided.insert(ledger);
                 }
                 Decision::Erase { bytes, guards } => {
-                    spare.push(ledger);
-                    held_guards.push(guards);
-                    moved_bytes += bytes;
+                    erasure.ledgers.push(ledger);
+                    erasure.guards.push(guards);
+                    erasure.bytes += bytes;
                 }
             }
         }
-        if spare.is_empty() {
-            return Ok(());
-        }
+        if erasure.ledgers.is_empty() { Ok(None) } else { Ok(Some(erasure)) }
+    }
+}
 
-        let count = spare.len();
-        let fenced = store.fence_for_removal(spare).await?;
+impl Erasure {
+    /// Erases the entries. That needs a checkpoint, which waits for as long as the disk is full.
+    pub(super) async fn run(self, store: Store) -> Result<(), Refusal> {
+        let count = self.ledgers.len();
+        let fenced = store.fence_for_removal(self.ledgers).await?;
         if let Err(refusal) = store.remove_entries(fenced).await {
             // The store has failed, but the removal may still take effect. We leak the guards, so that no move relies on
             // these entries before the bookie restarts.
-            mem::forget(held_guards);
-            return Err(refusal.into());
+            mem::forget(self.guards);
+            return Err(refusal);
         }
         // This tells compaction about how much space it can reclaim.
-        store.note_moved(moved_bytes);
+        store.note_moved(self.bytes);
         tracing::info!(ledgers = count, "removed replicas that were moved to other bookies");
         Ok(())
     }

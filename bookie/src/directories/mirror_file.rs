@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use inkfast_catalog::history::{History, HistoryPoint};
 use inkfast_catalog::mirror::MirrorBatch;
 use inkfast_disk::{Disk, DiskFile};
@@ -63,11 +63,14 @@ impl MirrorWriter {
     /// Continues the mirror of a directory after its last valid batch, and also returns its history. Returns none unless
     /// it is consistent, and was written by a release that mirrors the same keys.
     pub(crate) fn resume(disk: Arc<dyn Disk>) -> io::Result<Option<(Self, History)>> {
-        let Some(mut reader) = MirrorReader::at_start(&*disk, FILE) else { return Ok(None) };
+        let Ok(Some(mut reader)) = MirrorReader::at_start(&*disk, FILE) else { return Ok(None) };
         reader.file.drop_lost_pages()?;
         let mut history = History::default();
         let mut first_bytes = None;
-        while let Some((_, encoded)) = reader.next() {
+        loop {
+            // An error is not the end of the file, so the rest must stay until a new mirror replaces it.
+            let Ok(record) = reader.try_next() else { return Ok(None) };
+            let Some((_, encoded)) = record else { break };
             let Ok(batch) = MirrorBatch::decode(encoded) else { return Ok(None) };
             batch.advance(&mut history);
             if batch.has_all_kinds() {
@@ -130,7 +133,7 @@ impl MirrorReader {
             Some(revision) => format!("{SET_ASIDE}{revision}"),
             None => FILE.to_owned(),
         };
-        let mut reader = Self::at_start(disk, &name)?;
+        let mut reader = Self::at_start(disk, &name).ok()??;
         let first_offset = reader.offset;
 
         // The mirror's revision is that of its last valid batch, so we read all batches and then rewind. The revision 0
@@ -147,51 +150,66 @@ impl MirrorReader {
         Some((last_revision, reader))
     }
 
-    /// Opens a file at its first record. Returns none if it is unreadable, or has an unknown version.
-    fn at_start(disk: &dyn Disk, name: &str) -> Option<Self> {
-        let file = disk.open(name).ok()?;
+    /// Opens a file at its first record. Returns none if it is missing, or has an unknown version.
+    fn at_start(disk: &dyn Disk, name: &str) -> io::Result<Option<Self>> {
+        if !disk.exists(name)? {
+            return Ok(None);
+        }
+        let file = disk.open(name)?;
+        if file.len_bytes()? < PREAMBLE_BYTES as u64 {
+            return Ok(None);
+        }
         let mut preamble = [0; PREAMBLE_BYTES];
-        file.read_at(0, &mut preamble).ok()?;
+        file.read_at(0, &mut preamble)?;
         let offset = match preamble.strip_prefix(MAGIC) {
             // Release 0.1.3 wrote no preamble.
             None => 0,
             Some(version) if version == VERSION.to_le_bytes() => PREAMBLE_BYTES as u64,
             Some(_) => {
                 tracing::warn!(name, "ignoring a mirror that is corrupt, or of a later release");
-                return None;
+                return Ok(None);
             }
         };
-        Some(Self { file, offset })
+        Ok(Some(Self { file, offset }))
     }
 
-    /// Returns the next encoded batch with its revision, or `None` if there is no valid one.
+    /// Returns the next encoded batch with its revision, or `None` if there is no valid one, or it cannot be read.
     pub(crate) fn next(&mut self) -> Option<(u64, Bytes)> {
-        let mut header = [0; HEADER_BYTES];
-        self.file.read_at(self.offset, &mut header).ok()?;
-        let (length, rest) = header.split_first_chunk()?;
-        let (revision, stored_checksum) = rest.split_first_chunk()?;
-        let length = u32::from_le_bytes(*length);
+        self.try_next().ok().flatten()
+    }
+
+    fn try_next(&mut self) -> io::Result<Option<(u64, Bytes)>> {
+        let file_bytes = self.file.len_bytes()?;
         let body_start = self.offset + HEADER_BYTES as u64;
+        if body_start > file_bytes {
+            return Ok(None);
+        }
+        let mut header = [0; HEADER_BYTES];
+        self.file.read_at(self.offset, &mut header)?;
+        let mut fields = &header[..];
+        let length = fields.get_u32_le();
+        let revision = fields.get_u64_le();
+        let stored_checksum = fields.get_u32_le();
         let body_end = body_start + u64::from(length);
         // The record is truncated, or its length is corrupt. We check that before we allocate the body.
-        if body_end > self.file.len_bytes().ok()? {
-            return None;
+        if body_end > file_bytes {
+            return Ok(None);
         }
 
         let mut body = vec![0; length as usize];
-        self.file.read_at(body_start, &mut body).ok()?;
+        self.file.read_at(body_start, &mut body)?;
         let length_and_revision = &header[..HEADER_BYTES - 4];
-        if checksum(length_and_revision, &body).to_le_bytes() != stored_checksum {
-            return None;
+        if checksum(length_and_revision, &body) != stored_checksum {
+            return Ok(None);
         }
         self.offset = body_end;
-        Some((u64::from_le_bytes(*revision), body.into()))
+        Ok(Some((revision, body.into())))
     }
 }
 
 /// Returns the state that the mirror of a directory has; none if there is no consistent one.
 pub(crate) fn point(disk: &dyn Disk) -> Option<HistoryPoint> {
-    let mut reader = MirrorReader::at_start(disk, FILE)?;
+    let mut reader = MirrorReader::at_start(disk, FILE).ok()??;
     let mut history = History::default();
     while let Some((_, batch)) = reader.next() {
         MirrorBatch::decode(batch).ok()?.advance(&mut history);
@@ -200,14 +218,14 @@ pub(crate) fn point(disk: &dyn Disk) -> Option<HistoryPoint> {
 }
 
 /// Returns the ledgers whose deletion records in the mirror of a directory name a bookie.
-pub(crate) fn deletions_of(disk: &dyn Disk, bookie: BookieId) -> BTreeSet<LedgerId> {
+pub(crate) fn deletions_of(disk: &dyn Disk, bookie: BookieId) -> io::Result<BTreeSet<LedgerId>> {
     let mut deleted = BTreeSet::new();
-    let Some(mut reader) = MirrorReader::at_start(disk, FILE) else { return deleted };
-    while let Some((_, encoded)) = reader.next() {
+    let Some(mut reader) = MirrorReader::at_start(disk, FILE)? else { return Ok(deleted) };
+    while let Some((_, encoded)) = reader.try_next()? {
         let Ok(batch) = MirrorBatch::decode(encoded) else { break };
         batch.advance_deletions(bookie, &mut deleted);
     }
-    deleted
+    Ok(deleted)
 }
 
 /// Returns the revisions of the mirrors that were set aside.

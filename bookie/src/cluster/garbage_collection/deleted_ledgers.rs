@@ -13,9 +13,10 @@ use inkfast_catalog::deletions::DeletedLedger;
 use inkfast_protocol::{LedgerId, LedgerIdentity, Refusal};
 use tokio::time::timeout;
 
-use super::{BATCH_LEDGERS, Collector, in_time};
+use super::missed_deletions::is_absent;
+use super::{BATCH_LEDGERS, Collector};
 use crate::cluster::moved_replicas::Failure;
-use crate::directories::LedgerDirectories;
+use crate::cluster::store_timeout::in_time;
 use crate::store::{Presence, Store};
 
 /// How long a deletion waits for the mirror of the catalog. After an outage, all bookies scan the catalog at once.
@@ -76,11 +77,22 @@ impl Collector {
         }
 
         // A bookie of the ledger that has no record of it needs a tombstone, which refuses late adds.
+        let mut has_failed = self.stores.iter().any(|state| state.has_failed);
         for DeletedLedger { ledger, bookies, .. } in &deleted {
-            let needs_tombstone = !due.contains(ledger) && bookies.contains(&self.bookie.id);
-            if needs_tombstone && is_absent(&self.bookie.directories, *ledger).await {
-                due.insert(*ledger);
+            if due.contains(ledger) || !bookies.contains(&self.bookie.id) {
+                continue;
             }
+            // Each further question would wait for the same store.
+            if !has_failed {
+                match is_absent(&self.bookie.directories, *ledger).await {
+                    Ok(true) => {
+                        due.insert(*ledger);
+                    }
+                    Ok(false) => {}
+                    Err(_) => has_failed = true,
+                }
+            }
+            self.may_lack_tombstones |= has_failed;
         }
         deleted.retain(|deleted| {
             due.contains(&deleted.ledger) && !ambiguous.contains(&deleted.ledger)
@@ -109,8 +121,10 @@ impl Collector {
 
         for ledger in unknown {
             if let Err(refusal) = in_time(self.refuse_late_adds(ledger)).await {
-                tracing::debug!(%ledger, %refusal, "cannot write a tombstone, retrying next round");
-                self.departed.insert(ledger);
+                tracing::debug!(%ledger, %refusal, "cannot write a tombstone, retrying");
+                // The next search finds the remaining ledgers too.
+                self.may_lack_tombstones = true;
+                return;
             }
         }
     }
@@ -134,11 +148,4 @@ async fn is_same(store: &Store, deleted: &DeletedLedger) -> (LedgerId, Result<bo
         Err(refusal) => Err(refusal),
     };
     (deleted.ledger, is_same)
-}
-
-/// Returns whether the bookie certainly has no record of a ledger, not even its tombstone.
-/// While that is uncertain, the writer of the ledger is refused anyway.
-pub(super) async fn is_absent(directories: &LedgerDirectories, ledger: LedgerId) -> bool {
-    let Ok(store) = directories.find_by_id(ledger).await else { return false };
-    in_time(store.presence(ledger)).await == Ok(Presence::Absent)
 }

@@ -7,6 +7,7 @@ use inkfast_disk::{Disk, Executor, MemoryDisk};
 use inkfast_metastore::{MemoryMetastore, Metastore, Transaction};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerMetadata, Replication, WriterId};
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::*;
@@ -22,6 +23,7 @@ const WRITER: WriterId = WriterId(Uuid::from_u128(2));
 const MINUTE: Duration = Duration::from_secs(60);
 
 struct World {
+    disk: MemoryDisk,
     metastore: Arc<MemoryMetastore>,
     catalog: Catalog,
     history: HistoryCheck,
@@ -30,7 +32,8 @@ struct World {
 
 impl World {
     async fn new() -> Self {
-        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+        let memory_disk = MemoryDisk::new();
+        let disk: Arc<dyn Disk> = Arc::new(memory_disk.clone());
         journal::create(&*disk, Uuid::from_u128(9)).unwrap();
         let usable = vec![(Directory { path: "d".into(), disk }, Uuid::from_u128(9))];
         let executor = Executor::Inline;
@@ -41,7 +44,7 @@ impl World {
         let catalog = Catalog::new(metastore.clone());
         catalog.add_cookie(BOOKIE, &Cookie::default()).await.unwrap();
         let history = HistoryCheck::load(metastore.clone(), Vec::new(), executor).await;
-        Self { metastore, catalog, history, directories }
+        Self { disk: memory_disk, metastore, catalog, history, directories }
     }
 
     fn start_collector(&self) {
@@ -150,6 +153,23 @@ async fn only_own_ledgers_without_entries_get_tombstones_also_after_an_outage() 
     world.catalog.delete(watched).await.unwrap();
     sleep(2 * DELAY).await;
     assert!(world.has_tombstone(watched).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missed_deletion_keeps_its_record_while_the_mirror_is_unreadable() {
+    let world = World::new().await;
+    let missed = world.create(BOOKIE).await;
+    world.catalog.delete(missed).await.unwrap();
+    world.start_mirror();
+    sleep(MINUTE).await;
+    world.disk.fail_reads(".mirror", true);
+    world.start_collector();
+    sleep(2 * COMPARISON_INTERVAL).await;
+    assert!(world.has_record(missed).await && !world.has_tombstone(missed).await);
+
+    world.disk.fail_reads(".mirror", false);
+    sleep(MINUTE).await;
+    assert!(world.has_tombstone(missed).await);
 }
 
 #[tokio::test(start_paused = true)]
