@@ -6,6 +6,7 @@ mod full_disk;
 mod init;
 mod invalid_calls;
 mod leader_failures;
+mod ledger_ids;
 mod majorities;
 mod membership;
 mod nightly_backup;

@@ -8,13 +8,11 @@
 
 use std::collections::BTreeSet;
 
-use futures::future::try_join_all;
 use inkfast::internal::{LogIdentity, unix_time_ms};
 use inkfast::{Client, Error};
 use inkfast_catalog::backup::Backup;
-use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_metastore::limits::SEQUENCE_BLOCK_MAX;
-use inkfast_metastore::state::{FIRST_RESTORE, LEAP, NUMBERS_PER_MS};
+use inkfast_catalog::{CatalogError, clock_number};
+use inkfast_metastore::state::{LEAP, NUMBERS_PER_MS};
 use uuid::Uuid;
 
 use crate::index::Index;
@@ -23,10 +21,6 @@ use crate::index::Index;
 const AHEAD_MAX: u64 = 24 * 3600 * 1000 * NUMBERS_PER_MS;
 /// The margin above an id that has reached the clock number. The clock passes it in half a second.
 const MARGIN_MIN: u64 = 1 << 20;
-/// How many blocks of ids are allocated at once.
-const BLOCKS_MAX: u64 = 64;
-/// How many restores can leap at once, and at the same speed, without going far beyond their floor.
-const RESTORES_MAX: u64 = 16;
 
 /// Ledger ids that an archive or a backup shows to have been issued, each with its cluster.
 #[derive(Clone, Debug, Default)]
@@ -70,8 +64,8 @@ impl UsedIds {
     pub async fn raise_epochs(&self, client: &Client) -> Result<Option<String>, Error> {
         let leap = self.decide(client.cluster_id(), clock_number(unix_time_ms()));
         if let Some(floor) = leap.floor {
-            match skip_ids_below(client.catalog(), floor).await {
-                Ok(()) => {}
+            match client.catalog().raise_ledger_ids(floor).await {
+                Ok(_) => {}
                 Err(CatalogError::PermissionDenied(why)) => {
                     return Ok(Some(format!(
                         "epochs may be lower than in the earlier cluster, because the metastore has refused to raise \
@@ -119,40 +113,8 @@ impl UsedIds {
     }
 }
 
-/// Returns the number at which a metastore continues if it is restored at a Unix time in milliseconds.
-const fn clock_number(time_ms: u64) -> u64 {
-    time_ms.saturating_sub(FIRST_RESTORE.as_secs() * 1000) * NUMBERS_PER_MS
-}
-
-/// Discards the cluster's unused ledger ids below `floor`.
-async fn skip_ids_below(catalog: &Catalog, floor: u64) -> Result<(), CatalogError> {
-    let mut next = catalog.skip_ledger_ids(1).await?;
-    while next < floor {
-        let (block_count, block_size) = next_round(floor - next);
-        let blocks = (0..block_count).map(|_| catalog.skip_ledger_ids(block_size));
-        for end in try_join_all(blocks).await? {
-            next = next.max(end);
-        }
-    }
-    Ok(())
-}
-
-/// Returns how many blocks of which size to allocate next, at this distance from the floor.
-///
-/// Restores that run at once do not know of each other's blocks. So a round covers only a share of a long distance.
-/// Together they would otherwise pass the floor, and take the ids days beyond the clock number.
-fn next_round(distance: u64) -> (u64, u64) {
-    let step = (distance / RESTORES_MAX).max(MARGIN_MIN).min(distance);
-    let block_size = step.min(SEQUENCE_BLOCK_MAX);
-    ((step / block_size).min(BLOCKS_MAX), block_size)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use inkfast_metastore::MemoryMetastore;
-
     use super::*;
     use crate::index::tests::index;
 
@@ -179,25 +141,5 @@ mod tests {
         let mut ids = UsedIds::default();
         ids.add_index(&index(&[(0, 10, 5 * LEAP), (10, 20, 7)]));
         assert_eq!(ids.decide(Some(OWN), CLOCK).floor, Some(6 * LEAP));
-    }
-
-    #[test]
-    fn concurrent_leaps_end_near_their_floor() {
-        let mut next = 0;
-        while next < CLOCK {
-            let (block_count, block_size) = next_round(CLOCK - next);
-            next += 12 * block_count * block_size;
-        }
-        assert!(next - CLOCK < 12 * MARGIN_MIN, "{next}");
-    }
-
-    #[tokio::test]
-    async fn a_long_leap_ends_at_its_floor_and_is_not_repeated() {
-        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
-        let floor = 300 * SEQUENCE_BLOCK_MAX + 7;
-        skip_ids_below(&catalog, floor).await.unwrap();
-        assert_eq!(catalog.next_ledger_id().await.unwrap().get(), floor);
-        skip_ids_below(&catalog, floor).await.unwrap();
-        assert_eq!(catalog.next_ledger_id().await.unwrap().get(), floor + 2);
     }
 }

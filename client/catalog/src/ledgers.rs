@@ -50,11 +50,6 @@ impl Catalog {
         Ok(())
     }
 
-    /// Allocates a block of ledger ids that are never used. Returns the number after them.
-    pub async fn skip_ledger_ids(&self, count: u64) -> Result<u64, CatalogError> {
-        Ok(self.store.next_sequence(LEDGER_IDS, count).await?.end)
-    }
-
     /// Creates a ledger. Returns none, and creates nothing, if its request id has created one before.
     pub async fn create(
         &self,

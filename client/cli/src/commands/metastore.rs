@@ -23,6 +23,7 @@ use backup::Readers;
 
 pub(super) mod backup;
 mod inspect;
+mod raise_ledger_ids;
 mod recover;
 pub(super) mod sources;
 mod unreadable;
@@ -116,6 +117,11 @@ pub(crate) enum MetastoreCommand {
     ///
     /// Review the policies and cursors first: they may be older than those that were in force.
     ResumeRetention,
+    /// Raises the id of the cluster's next ledger
+    ///
+    /// Use it if a program still knows ledger ids of another store, such as BookKeeper or a lost cluster. A raise cannot
+    /// be undone. Ids that are higher already stay so, and so it is safe to repeat. Requires an admin certificate.
+    RaiseLedgerIds(raise_ledger_ids::RaiseArgs),
 }
 
 impl MetastoreCommand {
@@ -124,6 +130,7 @@ impl MetastoreCommand {
         match self {
             Self::Init => init(config).await,
             Self::Recover(args) => args.run(config).await,
+            Self::RaiseLedgerIds(args) => args.run(config).await,
             Self::ResumeRetention => {
                 Catalog::new(Arc::new(config::metastore(User::Admin, config)?))
                     .resume_retention()
