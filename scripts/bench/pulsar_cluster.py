@@ -57,7 +57,8 @@ class Pulsar:
         self.home = home
         class_path = ADAPTER / f"target/{release}.classpath"
         require(class_path.exists(), f"{class_path} is missing: run client/java/pulsar/check --all")
-        self.java = ["java", *JVM_OPTIONS, *jvm_options, "-cp", class_path.read_text().strip()]
+        self.class_path = class_path.read_text().strip()
+        self.java = ["java", *JVM_OPTIONS, *jvm_options, "-cp", self.class_path]
         self.zookeeper_port = 0
         self.brokers: list[Broker] = []
 
@@ -87,8 +88,7 @@ class Pulsar:
     def web_url(self) -> str:
         return "http://" + ",".join(f"127.0.0.1:{broker.web_port}" for broker in self.brokers)
 
-    async def launch(self, broker: Broker, settings: Mapping[str, object]) -> Process:
-        """Starts a broker, and does not wait for it."""
+    def write_conf(self, broker: Broker, settings: Mapping[str, object]) -> Path:
         own = {
             "clusterName": "test",
             "metadataStoreUrl": f"zk:{self.zookeeper}",
@@ -99,7 +99,11 @@ class Pulsar:
             # Virtual machines do not report the speed of their network.
             "loadBalancerOverrideBrokerNicSpeedGbps": 10,
         }
-        file = write_properties(self.home / f"{broker.name}.conf", {**own, **settings})
+        return write_properties(self.home / f"{broker.name}.conf", {**own, **settings})
+
+    async def launch(self, broker: Broker, settings: Mapping[str, object]) -> Process:
+        """Starts a broker, and does not wait for it."""
+        file = self.write_conf(broker, settings)
         starter = ["-Dlog.level=info", "org.apache.pulsar.PulsarBrokerStarter", "--broker-conf", file]
         broker.process = await start_server(self.supervisor, broker.name, *self.java, *starter)
         return broker.process

@@ -10,34 +10,20 @@ import sys
 from pathlib import Path
 
 from inkfast_cluster import InkfastCluster
-from launcher.processes import Process, Supervisor, require
+from launcher.processes import Supervisor, require
 from peers import ask
-from pulsar_cluster import Broker, Pulsar, admit_pulsar
+from pulsar_cluster import Pulsar, admit_pulsar
 from script import note, run_script, supervise_in_new_directory
+from steps import COMMON_SETTINGS, JVM_OPTIONS, kill_and_restart, owner, raise_ids_as_advised, run_step
 
-# The JVMs start sooner with these options.
-JVM_OPTIONS = ["-Xmx768m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
-SETTINGS = {
-    "metadataStoreSessionTimeoutMillis": 10_000,
-    "loadBalancerSheddingEnabled": "false",
-    "brokerDeleteInactiveTopicsEnabled": "false",
+SETTINGS = COMMON_SETTINGS | {
     "transactionCoordinatorEnabled": "true",
     # In Pulsar 4.0, these threads share one reader of snapshots. If two topics load at once, one can wait for a
     # snapshot that the other has taken.
     "numTransactionReplayThreadPoolSize": 1,
     "delayedDeliveryTrackerFactoryClassName": "org.apache.pulsar.broker.delayed.BucketDelayedDeliveryTrackerFactory",
     "delayedDeliveryMinIndexCountPerBucket": 10,
-    # Ledgers change often, cursors need ledgers for their gaps, and reads go to the bookies.
-    "managedLedgerMaxEntriesPerLedger": 500,
-    "managedLedgerMinLedgerRolloverTimeMinutes": 0,
-    "managedLedgerMaxUnackedRangesToPersistInMetadataStore": 1,
-    "managedLedgerCacheSizeMB": 0,
 }
-
-
-async def owner(pulsar: Pulsar, traffic: Process) -> Broker:
-    [port] = await ask(traffic, "owner")
-    return next(broker for broker in pulsar.brokers if broker.port == port)
 
 
 async def kill_bookie_in_use(cluster: InkfastCluster) -> None:
@@ -76,14 +62,13 @@ async def run(supervisor: Supervisor, home: Path) -> None:
 
     note("using schemas, cursors, compaction, transactions, delayed delivery and the admin API")
     await ask(traffic, "use-features")
+    await ask(traffic, "add-topics", 10, 2, 2)
+    await ask(traffic, "add-topics", 10, 3, 2)
     await ask(traffic, "start")
     await require_all_components(cluster)
 
     note("killing the owner of a topic")
-    killed = await owner(pulsar, traffic)
-    await killed.running.stop()
-    await ask(traffic, "await-progress")
-    await pulsar.start(killed, settings)
+    await kill_and_restart(pulsar, await owner(pulsar, traffic), traffic, settings)
 
     note("freezing the owner of a topic until the other broker has taken over")
     frozen = await owner(pulsar, traffic)
@@ -100,7 +85,6 @@ async def run(supervisor: Supervisor, home: Path) -> None:
     await ask(traffic, "verify-features")
     note(f"all {messages:.0f} acknowledged messages are stored once, in order")
 
-    await traffic.stop()
     for broker in pulsar.brokers:
         await broker.running.stop()
     note("starting a broker that may not delete, one without the jar's settings, and one for another cluster")
@@ -109,8 +93,20 @@ async def run(supervisor: Supervisor, home: Path) -> None:
     await require_refusal(pulsar, {**SETTINGS}, "the ledgers are in Inkfast")
     (home / "other").mkdir()
     other = InkfastCluster(supervisor, home / "other", inkfast)
-    await other.deploy(bookie_count=0)
-    await require_refusal(pulsar, SETTINGS | await admit_pulsar(other), "inkfastConfig leads to the cluster")
+    await other.deploy(bookie_count=3)
+    settings = SETTINGS | await admit_pulsar(other) | {"autoSkipNonRecoverableData": "true"}
+    await require_refusal(pulsar, settings, "inkfastConfig leads to the cluster")
+
+    note("replacing the cluster, as after its loss")
+    for daemon in cluster.daemons:
+        if daemon.process:
+            await cluster.stop(daemon)
+    await raise_ids_as_advised(pulsar, other, settings, "replace-cluster", "--accept-loss")
+    await run_step(pulsar, settings, "replace-cluster", "--accept-loss")
+    await pulsar.start(pulsar.brokers[0], settings)
+    await ask(traffic, "start")
+    [total] = await ask(traffic, "pause")
+    note(f"the subscriptions have received all {total - messages:.0f} new messages, in order")
 
 
 if __name__ == "__main__":

@@ -6,13 +6,15 @@ import java.lang.reflect.Field;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.TimeoutException;
 import org.apache.bookkeeper.client.BookKeeper;
 import org.apache.bookkeeper.client.EnsemblePlacementPolicy;
 import org.apache.bookkeeper.client.InkfastBookKeeper;
+import org.apache.bookkeeper.client.MovingBookKeeper;
+import org.apache.bookkeeper.client.OldBookKeeper;
+import org.apache.bookkeeper.stats.NullStatsLogger;
 import org.apache.bookkeeper.stats.StatsLogger;
 import org.apache.pulsar.broker.BookKeeperClientFactory;
+import org.apache.pulsar.broker.BookKeeperClientFactoryImpl;
 import org.apache.pulsar.broker.PulsarService;
 import org.apache.pulsar.broker.ServiceConfiguration;
 import org.apache.pulsar.metadata.api.extended.MetadataStoreExtended;
@@ -34,30 +36,65 @@ final class ClientFactory implements BookKeeperClientFactory {
     public CompletableFuture<BookKeeper> create(ServiceConfiguration conf, MetadataStoreExtended store,
             EventLoopGroup loops, Optional<Class<? extends EnsemblePlacementPolicy>> policy,
             Map<String, Object> properties) {
-        if (policy.isPresent()) {
-            return CompletableFuture.failedFuture(new UnsupportedOperationException("Inkfast has no placement policies "
-                    + "of BookKeeper: run `pulsar-admin namespaces delete-bookie-affinity-group` for the namespace"));
-        }
-        Client client = Client.connect(Settings.clientConfig(conf));
-        try {
-            Claim claim = Claim.establish(store, client.clusterId(), Settings.namespace(conf));
-            Settings.checkPermissions(client, claim.namespace());
-            return CompletableFuture.completedFuture(
-                    new InkfastBookKeeper(new OwnLedgers(client, claim), conf.getBookkeeperClientNumWorkerThreads()));
-        } catch (ExecutionException | InterruptedException | TimeoutException | RuntimeException error) {
-            client.close();
-            if (error instanceof InterruptedException) {
-                Thread.currentThread().interrupt();
-            }
-            return CompletableFuture.failedFuture(error);
-        }
+        return create(conf, store, loops, policy, properties, NullStatsLogger.INSTANCE);
     }
 
     @Override
     public CompletableFuture<BookKeeper> create(ServiceConfiguration conf, MetadataStoreExtended store,
             EventLoopGroup loops, Optional<Class<? extends EnsemblePlacementPolicy>> policy,
             Map<String, Object> properties, StatsLogger stats) {
-        return create(conf, store, loops, policy, properties);
+        if (policy.isPresent()) {
+            return CompletableFuture.failedFuture(new UnsupportedOperationException("Inkfast has no placement policies "
+                    + "of BookKeeper: run `pulsar-admin namespaces delete-bookie-affinity-group` for the namespace"));
+        }
+        try {
+            return CompletableFuture.completedFuture(connect(conf, store, loops, stats));
+        } catch (RuntimeException error) {
+            return CompletableFuture.failedFuture(error);
+        }
+    }
+
+    /** Returns a client for the stores that the claim names. Only BookKeeper uses the event loops, which may be null. */
+    static BookKeeper connect(ServiceConfiguration conf, MetadataStoreExtended store, EventLoopGroup loops, StatsLogger stats) {
+        Client client = Client.connect(Settings.clientConfig(conf));
+        try {
+            Metadata metadata = new Metadata(store);
+            boolean hasMoved = StoredClaim.find(metadata).filter(it -> it.initial().bookKeeperEnd() > 0).isPresent();
+            if (!hasMoved) {
+                Settings.checkWithoutBookKeeper(conf);
+            }
+            StoredClaim stored = StoredClaim.establish(store, client.clusterId(), Settings.namespace(conf));
+            Claim claim = stored.initial();
+            Settings.checkPermissions(client, claim.namespace());
+            // A claim of release 0.1.8 has no checksum. But if it names a new cluster, that has none of Pulsar's ledgers.
+            if (claim.reservedEnd() == Claim.UNKNOWN && StoredClaim.signOfLedgers(metadata).isPresent()
+                    && !OwnLedgers.existIn(client, claim)) {
+                throw Claim.edited();
+            }
+
+            OwnLedgers ledgers = new OwnLedgers(client, stored, Settings.survivesRackLoss(conf));
+            if (claim.phase() == Claim.Phase.COMPLETE) {
+                return new InkfastBookKeeper(ledgers, conf.getBookkeeperClientNumWorkerThreads());
+            }
+            OldBookKeeper old = connectOld(conf, store, loops, stats);
+            try {
+                Metadata.await(old.requireMarked(claim));
+            } catch (RuntimeException error) {
+                old.close();
+                throw error;
+            }
+            return new MovingBookKeeper(ledgers, old);
+        } catch (RuntimeException error) {
+            client.close();
+            throw error;
+        }
+    }
+
+    /** Connects to BookKeeper, as a broker without the jar does. */
+    static OldBookKeeper connectOld(ServiceConfiguration conf, MetadataStoreExtended store, EventLoopGroup loops,
+            StatsLogger stats) {
+        return new OldBookKeeper(
+                Metadata.await(new BookKeeperClientFactoryImpl().create(conf, store, loops, Optional.empty(), null, stats)));
     }
 
     @Override

@@ -44,7 +44,15 @@ public final class InkfastStorage extends ManagedLedgerClientFactory {
             conf.setDelayedDeliveryTrackerFactoryClassName(DelayedDelivery.class.getName());
         }
         super.initialize(conf, store, new ClientFactory(), loops, telemetry);
-        LOG.info("The ledgers are in the Inkfast namespace {}. This storage is experimental", Settings.namespace(conf));
+
+        Metadata metadata = new Metadata(store);
+        Claim claim = StoredClaim.find(metadata).orElseThrow(Claim::edited).initial();
+        if (claim.phase() == Claim.Phase.COMPLETE) {
+            LOG.info("The ledgers are in the Inkfast namespace {}. This storage is experimental", claim.namespace());
+        } else {
+            new Brokers(metadata).announceOwn();
+            LOG.info("The ledgers move to the Inkfast namespace {}. This storage is experimental", claim.namespace());
+        }
     }
 
     /** Stores the schemas in Inkfast. */

@@ -20,6 +20,8 @@ import org.apache.pulsar.broker.ServiceConfiguration;
 final class Settings {
     private static final String CONFIG = "inkfastConfig";
     private static final String NAMESPACE = "inkfastNamespace";
+    private static final String SURVIVE_RACK_LOSS = "inkfastSurviveRackLoss";
+    private static final List<String> NAMES = List.of(CONFIG, NAMESPACE, SURVIVE_RACK_LOSS);
     /** An entry has at most 16 MiB, and the broker adds less than 64 KiB to a message. */
     private static final int MESSAGE_BYTES_MAX = (16 << 20) - (64 << 10);
 
@@ -38,6 +40,15 @@ final class Settings {
         return namespace.isEmpty() ? "pulsar" : namespace;
     }
 
+    static boolean survivesRackLoss(ServiceConfiguration conf) {
+        return property(conf, SURVIVE_RACK_LOSS).equals("true");
+    }
+
+    /** Returns whether the operator has decided for or against {@link #survivesRackLoss}. */
+    static boolean hasRackRule(ServiceConfiguration conf) {
+        return !property(conf, SURVIVE_RACK_LOSS).isEmpty();
+    }
+
     private static String property(ServiceConfiguration conf, String name) {
         return conf.getProperties().getProperty(name, "").strip();
     }
@@ -45,14 +56,13 @@ final class Settings {
     /** Refuses settings with which the broker would fail later, or would still need BookKeeper. */
     static void check(ServiceConfiguration conf) {
         for (String name : conf.getProperties().stringPropertyNames()) {
-            refuseIf(name.regionMatches(true, 0, "inkfast", 0, 7) && !name.equals(CONFIG) && !name.equals(NAMESPACE),
-                    name + " is unknown: use " + CONFIG + " or " + NAMESPACE);
+            refuseIf(name.regionMatches(true, 0, "inkfast", 0, 7) && !NAMES.contains(name),
+                    name + " is unknown: use one of " + String.join(", ", NAMES));
         }
         refuseIf(namespace(conf).equals("default"),
                 "Pulsar needs a namespace of its own, and `default` is shared: change " + NAMESPACE);
-        refuseIf(conf.isBookkeeperMetadataStoreSeparated(),
-                "remove bookkeeperMetadataServiceUri from all brokers: with it, a broker could start on BookKeeper, and "
-                        + "would forget the ledgers that are in Inkfast");
+        refuseIf(!List.of("", "true", "false").contains(property(conf, SURVIVE_RACK_LOSS)),
+                "set " + SURVIVE_RACK_LOSS + " to true or false");
         refuseIf(conf.getMaxMessageSize() > MESSAGE_BYTES_MAX,
                 "Inkfast's entries have at most 16 MiB: lower maxMessageSize to " + MESSAGE_BYTES_MAX);
         refuseIf(conf.isStrictBookieAffinityEnabled(),
@@ -62,21 +72,37 @@ final class Settings {
                         + "org.apache.pulsar.packages.management.storage.filesystem.FileSystemPackagesStorageProvider");
     }
 
+    /** Refuses settings that only a cluster which has moved from BookKeeper may have. */
+    static void checkWithoutBookKeeper(ServiceConfiguration conf) {
+        refuseIf(conf.isBookkeeperMetadataStoreSeparated(),
+                "remove bookkeeperMetadataServiceUri from all brokers: with it, a broker could start on BookKeeper, and "
+                        + "would forget the ledgers that are in Inkfast. If Pulsar has ledgers in BookKeeper, keep the "
+                        + "setting, and run the step `begin-move` of " + Admin.class.getName());
+    }
+
     /**
-     * Creates and deletes an empty ledger. Otherwise a missing permission would show only later, as a wrong password, and
-     * Pulsar would forget the ledgers that it cannot delete.
+     * Tries the permissions. Otherwise a missing one would show only later, as a wrong password, and Pulsar would forget
+     * the ledgers that it cannot delete.
      */
     static void checkPermissions(Client client, String namespace) {
+        try {
+            issueId(client, namespace);
+        } catch (InkfastException.Unavailable outage) {
+            // An outage says nothing about the permissions, and the broker can start without bookies.
+        }
+    }
+
+    /** Creates and deletes an empty ledger, and returns its id. All later ledgers have higher ones. */
+    static long issueId(Client client, String namespace) {
         try {
             LedgerWriter probe = client.createLedger(LedgerOptions.defaults().withReplication(1, 1, 1)
                     .withNamespace(namespace).withCustomMetadata(Map.of("component", "permission-check".getBytes(UTF_8))));
             probe.abort();
             client.deleteLedger(probe.id());
+            return probe.id();
         } catch (InkfastException.Denied denied) {
             throw new IllegalStateException("the broker's certificate lacks a permission: run `inkfast access grant NAME "
                     + namespace + " --namespace --write --delete`, with the name in this message: " + denied.getMessage());
-        } catch (InkfastException.Unavailable outage) {
-            // An outage says nothing about the permissions, and the broker can start without bookies.
         }
     }
 

@@ -18,6 +18,7 @@ import java.lang.reflect.Proxy;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.OptionalLong;
@@ -43,6 +44,8 @@ public final class ClientTest {
 
     private TestCluster cluster;
     private Client plain;
+    /** The claim of each Pulsar cluster, by a name. */
+    private final Map<String, StoredClaim> claims = new HashMap<>();
     private final List<BookKeeper> clients = new ArrayList<>();
 
     @BeforeMethod
@@ -57,13 +60,15 @@ public final class ClientTest {
             client.close();
         }
         clients.clear();
+        claims.clear();
         plain.close();
         cluster.close();
     }
 
-    private BookKeeper connect(String claim, UnaryOperator<Config> configure) {
+    private BookKeeper connect(String pulsar, UnaryOperator<Config> configure) {
         Client client = Client.connect(configure.apply(Config.fromFile(cluster.configFile())));
-        clients.add(new InkfastBookKeeper(new OwnLedgers(client, new Claim(client.clusterId(), "pulsar", claim)), 1));
+        StoredClaim claim = claims.computeIfAbsent(pulsar, name -> Fixtures.claimOfNewPulsar(client));
+        clients.add(new InkfastBookKeeper(new OwnLedgers(client, claim, false), 1));
         return clients.get(clients.size() - 1);
     }
 

@@ -1,52 +1,30 @@
 package io.inkfast.pulsar;
 
+import static io.inkfast.pulsar.Fixtures.assertRefused;
+import static io.inkfast.pulsar.Fixtures.conf;
+import static io.inkfast.pulsar.Fixtures.newStore;
 import static org.testng.Assert.assertEquals;
-import static org.testng.Assert.assertTrue;
-import static org.testng.Assert.expectThrows;
 
 import java.nio.file.Path;
 import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
-import java.util.Properties;
-import java.util.UUID;
 import java.util.jar.JarFile;
 import java.util.zip.ZipEntry;
 import org.apache.pulsar.broker.ServiceConfiguration;
-import org.apache.pulsar.common.configuration.PulsarConfigurationLoader;
 import org.apache.pulsar.metadata.api.MetadataStore;
-import org.apache.pulsar.metadata.api.MetadataStoreConfig;
-import org.apache.pulsar.metadata.api.MetadataStoreFactory;
-import org.testng.Assert.ThrowingRunnable;
 import org.testng.annotations.Test;
 
 /** What a broker checks when it starts. */
 @Test(timeOut = 120_000)
 public final class StartTest {
-    private static MetadataStore newStore() throws Exception {
-        return MetadataStoreFactory.create("memory:" + UUID.randomUUID(), MetadataStoreConfig.builder().build());
-    }
-
-    private static void assertRefused(String reason, ThrowingRunnable start) {
-        String message = expectThrows(RuntimeException.class, start).getMessage();
-        assertTrue(message.contains(reason), message);
-    }
-
-    private static ServiceConfiguration conf(String... lines) throws Exception {
-        Properties properties = new Properties();
-        for (String line : lines) {
-            properties.put(line.split("=")[0], line.split("=")[1]);
-        }
-        return PulsarConfigurationLoader.create(properties, ServiceConfiguration.class);
-    }
-
     public void theFirstClaimHolds() throws Exception {
         try (MetadataStore store = newStore()) {
-            Claim first = Claim.establish(store, "a", "pulsar");
+            Claim first = StoredClaim.establish(store, "a", "pulsar").initial();
             store.put("/managed-ledgers/public/default/persistent/orders", new byte[0], Optional.empty()).get();
-            assertEquals(Claim.establish(store, "a", "pulsar"), first);
-            assertRefused("in the Inkfast cluster a", () -> Claim.establish(store, "b", "pulsar"));
-            assertRefused("inkfastNamespace=pulsar", () -> Claim.establish(store, "a", "other"));
+            assertEquals(StoredClaim.establish(store, "a", "pulsar").initial(), first);
+            assertRefused("in the Inkfast cluster a", () -> StoredClaim.establish(store, "b", "pulsar"));
+            assertRefused("inkfastNamespace=pulsar", () -> StoredClaim.establish(store, "a", "other"));
         }
     }
 
@@ -54,7 +32,7 @@ public final class StartTest {
         for (String path : List.of("/managed-ledgers/public/default", "/schemas/public", "/ledgers/cookies/b1:3181")) {
             try (MetadataStore store = newStore()) {
                 store.put(path, new byte[0], Optional.empty()).get();
-                assertRefused("belongs to BookKeeper", () -> Claim.establish(store, "a", "pulsar"));
+                assertRefused("belongs to BookKeeper", () -> StoredClaim.establish(store, "a", "pulsar"));
                 assertEquals(store.get(Claim.PATH).get(), Optional.empty());
             }
         }
@@ -65,7 +43,9 @@ public final class StartTest {
         assertRefused("set inkfastConfig", () -> Settings.clientConfig(conf()));
         assertRefused("inkfastNameSpace is unknown", () -> Settings.check(conf("inkfastNameSpace=orders")));
         assertRefused("of its own", () -> Settings.check(conf("inkfastNamespace=default")));
-        assertRefused("from all brokers", () -> Settings.check(conf("bookkeeperMetadataServiceUri=zk://a/ledgers")));
+        assertRefused("from all brokers",
+                () -> Settings.checkWithoutBookKeeper(conf("bookkeeperMetadataServiceUri=zk://127.0.0.1/ledgers")));
+        assertRefused("true or false", () -> Settings.check(conf("inkfastSurviveRackLoss=yes")));
         assertRefused("lower maxMessageSize", () -> Settings.check(conf("maxMessageSize=16777216")));
         assertRefused("FileSystemPackages", () -> Settings.check(conf("enablePackagesManagement=true")));
         assertRefused("placement policies", () -> Settings.check(conf("strictBookieAffinityEnabled=true")));

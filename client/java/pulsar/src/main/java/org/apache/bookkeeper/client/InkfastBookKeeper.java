@@ -1,6 +1,5 @@
 package org.apache.bookkeeper.client;
 
-import io.inkfast.LedgerOptions;
 import io.inkfast.LedgerWriter;
 import io.inkfast.pulsar.OwnLedgers;
 import java.security.GeneralSecurityException;
@@ -9,6 +8,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.function.LongFunction;
 import java.util.function.Supplier;
 import org.apache.bookkeeper.client.AsyncCallback.CreateCallback;
 import org.apache.bookkeeper.client.AsyncCallback.DeleteCallback;
@@ -18,6 +18,7 @@ import org.apache.bookkeeper.client.api.CreateBuilder;
 import org.apache.bookkeeper.client.api.DeleteBuilder;
 import org.apache.bookkeeper.client.api.LedgerMetadata;
 import org.apache.bookkeeper.client.api.OpenBuilder;
+import org.apache.bookkeeper.client.api.ReadHandle;
 import org.apache.bookkeeper.common.util.OrderedExecutor;
 import org.apache.bookkeeper.meta.MetadataClientDriver;
 
@@ -25,7 +26,7 @@ import org.apache.bookkeeper.meta.MetadataClientDriver;
  * BookKeeper's client, for ledgers in Inkfast. It is in this package because the only constructors that connect to
  * nothing are package-private.
  *
- * <p>Passwords and digest types are ignored: Inkfast has ACLs, and its own checksums. A method without
+ * <p>Inkfast ignores passwords and digest types: it has ACLs, and its own checksums. A method without
  * {@code @Override} overrides one of a later BookKeeper release.
  */
 public class InkfastBookKeeper extends BookKeeper {
@@ -35,14 +36,28 @@ public class InkfastBookKeeper extends BookKeeper {
 
     /** Creates a client, which owns the ledgers' connection, and runs its callbacks in this many threads. */
     public InkfastBookKeeper(OwnLedgers ledgers, int threads) {
-        this.ledgers = ledgers;
-        workers = OrderedExecutor.newBuilder().name("BookKeeperClientWorker").numThreads(threads).build();
+        this(ledgers, OrderedExecutor.newBuilder().name("BookKeeperClientWorker").numThreads(threads).build());
     }
 
-    /** Creates a ledger. The ordering key chooses the thread of its callbacks, and may be null. */
-    CompletableFuture<LedgerHandle> create(Supplier<LedgerOptions> options, Object orderingKey) {
-        return call(thread(0, orderingKey), () -> ledgers.create(options.get())
-                .thenApply(writer -> writingHandle(writer, thread(writer.id(), orderingKey))));
+    InkfastBookKeeper(OwnLedgers ledgers, OrderedExecutor workers) {
+        this.ledgers = ledgers;
+        this.workers = workers;
+    }
+
+    /** Creates a ledger. The request's ordering key chooses the thread of its callbacks, and may be null. */
+    final CompletableFuture<LedgerHandle> create(InkfastBuilders.Create request) {
+        return call(thread(0, request.orderingKey()), () -> startCreation(request));
+    }
+
+    /** The methods that start an operation choose its store. Their futures may end in any thread, with any error. */
+    CompletableFuture<LedgerHandle> startCreation(InkfastBuilders.Create request) {
+        return createInInkfast(request, id -> CompletableFuture.completedFuture(null));
+    }
+
+    final CompletableFuture<LedgerHandle> createInInkfast(
+            InkfastBuilders.Create request, LongFunction<CompletableFuture<?>> record) {
+        return ledgers.create(request.options(), record)
+                .thenApply(writer -> writingHandle(writer, thread(writer.id(), request.orderingKey())));
     }
 
     LedgerHandle writingHandle(LedgerWriter writer, Executor thread) {
@@ -53,15 +68,27 @@ public class InkfastBookKeeper extends BookKeeper {
         }
     }
 
-    /** Opens a ledger. With {@code recovers}, it first fences the writer and closes the ledger. */
-    CompletableFuture<LedgerHandle> open(long id, boolean recovers, Object orderingKey) {
-        Executor thread = thread(id, orderingKey);
-        return call(thread, () -> (recovers ? ledgers.recover(id) : ledgers.open(id))
-                .thenCompose(reader -> InkfastReadingHandle.open(this, reader, thread)));
+    /** Opens a ledger. If the request recovers, it first fences the writer and closes the ledger. */
+    final CompletableFuture<LedgerHandle> open(InkfastBuilders.Open request) {
+        return call(thread(request.id(), request.orderingKey()), () -> startOpening(request));
+    }
+
+    CompletableFuture<LedgerHandle> startOpening(InkfastBuilders.Open request) {
+        long id = request.id();
+        return (request.recovers() ? ledgers.recover(id) : ledgers.open(id))
+                .thenCompose(reader -> InkfastReadingHandle.open(this, reader, thread(id, request.orderingKey())));
     }
 
     CompletableFuture<Void> delete(long id) {
-        return call(thread(id, null), () -> ledgers.delete(id));
+        return call(thread(id, null), () -> startDeletion(id));
+    }
+
+    CompletableFuture<Void> startDeletion(long id) {
+        return ledgers.delete(id);
+    }
+
+    CompletableFuture<LedgerMetadata> startLookup(long id) {
+        return ledgers.metadata(id).thenApply(InkfastLedgerHandle::convert);
     }
 
     /** Starts an operation, and returns a future that is completed in a worker thread, with BookKeeper's errors. */
@@ -78,7 +105,7 @@ public class InkfastBookKeeper extends BookKeeper {
         return result;
     }
 
-    private Executor thread(long ledger, Object orderingKey) {
+    final Executor thread(long ledger, Object orderingKey) {
         Executor thread = orderingKey == null ? workers.chooseThread(ledger) : workers.chooseThread(orderingKey);
         return task -> {
             try {
@@ -94,25 +121,32 @@ public class InkfastBookKeeper extends BookKeeper {
     public void asyncCreateLedger(int ensemble, int writeQuorum, int ackQuorum, DigestType digest, byte[] password,
             CreateCallback callback, Object context, Map<String, byte[]> customMetadata) {
         CreateBuilder builder = newCreateLedgerOp().withEnsembleSize(ensemble).withWriteQuorumSize(writeQuorum)
-                .withAckQuorumSize(ackQuorum).withCustomMetadata(customMetadata == null ? Map.of() : customMetadata);
+                .withAckQuorumSize(ackQuorum).withCustomMetadata(customMetadata == null ? Map.of() : customMetadata)
+                .withDigestType(digest.toApiDigestType()).withPassword(password);
         report(0, builder.execute(), (code, handle) -> callback.createComplete(code, (LedgerHandle) handle, context));
     }
 
     @Override
     public void asyncOpenLedger(long id, DigestType digest, byte[] password, OpenCallback callback, Object context) {
-        report(id, open(id, true, null), (code, handle) -> callback.openComplete(code, handle, context));
+        asyncOpenLedger(id, digest, password, callback, context, false);
     }
 
-    /** Ignores the last argument, because every reader follows replicas that have moved. */
     public void asyncOpenLedger(long id, DigestType digest, byte[] password, OpenCallback callback, Object context,
             boolean updatesMetadata) {
-        asyncOpenLedger(id, digest, password, callback, context);
+        OpenBuilder builder = new InkfastBuilders.Open(this).withKeepUpdateMetadata(updatesMetadata).withRecovery(true);
+        open(builder, id, digest, password, (code, handle) -> callback.openComplete(code, (LedgerHandle) handle, context));
     }
 
     @Override
     public void asyncOpenLedgerNoRecovery(
             long id, DigestType digest, byte[] password, OpenCallback callback, Object context) {
-        report(id, open(id, false, null), (code, handle) -> callback.openComplete(code, handle, context));
+        open(newOpenLedgerOp(), id, digest, password,
+                (code, handle) -> callback.openComplete(code, (LedgerHandle) handle, context));
+    }
+
+    private void open(OpenBuilder builder, long id, DigestType digest, byte[] password,
+            InkfastErrors.Callback<ReadHandle> callback) {
+        report(id, builder.withLedgerId(id).withDigestType(digest.toApiDigestType()).withPassword(password).execute(), callback);
     }
 
     @Override
@@ -147,7 +181,7 @@ public class InkfastBookKeeper extends BookKeeper {
 
     @Override
     public CompletableFuture<LedgerMetadata> getLedgerMetadata(long id) {
-        return call(thread(id, null), () -> ledgers.metadata(id).thenApply(InkfastLedgerHandle::convert));
+        return call(thread(id, null), () -> startLookup(id));
     }
 
     @Override

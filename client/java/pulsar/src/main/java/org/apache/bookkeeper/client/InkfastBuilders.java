@@ -13,7 +13,7 @@ import org.apache.bookkeeper.client.api.ReadHandle;
 import org.apache.bookkeeper.client.api.WriteFlag;
 import org.apache.bookkeeper.client.api.WriteHandle;
 
-/** The builders of {@link InkfastBookKeeper}. BookKeeper has {@code withOrderingKey} since 4.18. */
+/** The builders of {@link InkfastBookKeeper}. A method without {@code @Override} exists since BookKeeper 4.18. */
 final class InkfastBuilders {
     private InkfastBuilders() {}
 
@@ -23,6 +23,8 @@ final class InkfastBuilders {
         private int writeQuorum = 2;
         private int ackQuorum = 2;
         private Map<String, byte[]> customMetadata = Map.of();
+        private byte[] password = {};
+        private DigestType digest = DigestType.CRC32;
         private Object orderingKey;
 
         Create(InkfastBookKeeper client) {
@@ -59,12 +61,14 @@ final class InkfastBuilders {
         }
 
         @Override
-        public CreateBuilder withPassword(byte[] password) {
+        public CreateBuilder withPassword(byte[] bytes) {
+            password = bytes;
             return this;
         }
 
         @Override
         public CreateBuilder withDigestType(DigestType type) {
+            digest = type;
             return this;
         }
 
@@ -81,8 +85,26 @@ final class InkfastBuilders {
 
         @Override
         public CompletableFuture<WriteHandle> execute() {
-            return widen(client.create(() -> LedgerOptions.defaults()
-                    .withReplication(ensemble, writeQuorum, ackQuorum).withCustomMetadata(customMetadata), orderingKey));
+            return widen(client.create(this));
+        }
+
+        Object orderingKey() {
+            return orderingKey;
+        }
+
+        LedgerOptions options() {
+            return LedgerOptions.defaults().withReplication(ensemble, writeQuorum, ackQuorum).withCustomMetadata(customMetadata);
+        }
+
+        /** Creates the ledger with BookKeeper's real client. */
+        CompletableFuture<LedgerHandle> executeIn(BookKeeper real) {
+            CreateBuilder builder = real.newCreateLedgerOp().withEnsembleSize(ensemble).withWriteQuorumSize(writeQuorum)
+                    .withAckQuorumSize(ackQuorum).withCustomMetadata(customMetadata)
+                    .withPassword(password).withDigestType(digest);
+            if (orderingKey != null) {
+                callLaterMethod(CreateBuilder.class, builder, "withOrderingKey", Object.class, orderingKey);
+            }
+            return builder.execute().thenApply(LedgerHandle.class::cast);
         }
     }
 
@@ -90,6 +112,9 @@ final class InkfastBuilders {
         private final InkfastBookKeeper client;
         private long id = LedgerHandle.INVALID_LEDGER_ID;
         private boolean recovers;
+        private byte[] password = {};
+        private DigestType digest = DigestType.CRC32;
+        private boolean updatesMetadata;
         private Object orderingKey;
 
         Open(InkfastBookKeeper client) {
@@ -108,24 +133,57 @@ final class InkfastBuilders {
             return this;
         }
 
+        /** Only BookKeeper needs this, because every reader of Inkfast follows replicas that have moved. */
+        public OpenBuilder withKeepUpdateMetadata(boolean updates) {
+            updatesMetadata = updates;
+            return this;
+        }
+
         public OpenBuilder withOrderingKey(Object key) {
             orderingKey = key;
             return this;
         }
 
         @Override
-        public OpenBuilder withPassword(byte[] password) {
+        public OpenBuilder withPassword(byte[] bytes) {
+            password = bytes;
             return this;
         }
 
         @Override
         public OpenBuilder withDigestType(DigestType type) {
+            digest = type;
             return this;
         }
 
         @Override
         public CompletableFuture<ReadHandle> execute() {
-            return widen(client.open(id, recovers, orderingKey));
+            return widen(client.open(this));
+        }
+
+        long id() {
+            return id;
+        }
+
+        boolean recovers() {
+            return recovers;
+        }
+
+        Object orderingKey() {
+            return orderingKey;
+        }
+
+        /** Opens the ledger with BookKeeper's real client. */
+        CompletableFuture<LedgerHandle> executeIn(BookKeeper real) {
+            OpenBuilder builder =
+                    real.newOpenLedgerOp().withLedgerId(id).withRecovery(recovers).withPassword(password).withDigestType(digest);
+            if (updatesMetadata) {
+                callLaterMethod(OpenBuilder.class, builder, "withKeepUpdateMetadata", boolean.class, true);
+            }
+            if (orderingKey != null) {
+                callLaterMethod(OpenBuilder.class, builder, "withOrderingKey", Object.class, orderingKey);
+            }
+            return builder.execute().thenApply(LedgerHandle.class::cast);
         }
     }
 
@@ -146,6 +204,15 @@ final class InkfastBuilders {
         @Override
         public CompletableFuture<Void> execute() {
             return client.delete(id);
+        }
+    }
+
+    /** Passes on an option that the oldest supported release of BookKeeper lacks, and that its callers so never set. */
+    private static <T> void callLaterMethod(Class<T> type, T builder, String name, Class<?> parameter, Object argument) {
+        try {
+            type.getMethod(name, parameter).invoke(builder, argument);
+        } catch (ReflectiveOperationException error) {
+            throw new IllegalStateException("this release of BookKeeper's client is not supported", error);
         }
     }
 

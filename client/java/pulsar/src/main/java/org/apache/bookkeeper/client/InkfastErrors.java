@@ -1,6 +1,7 @@
 package org.apache.bookkeeper.client;
 
 import io.inkfast.InkfastException;
+import io.inkfast.pulsar.ClaimException;
 import io.inkfast.pulsar.ForeignLedgerException;
 import java.util.HashMap;
 import java.util.Map;
@@ -8,7 +9,9 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import org.apache.bookkeeper.client.BKException.Code;
+import org.apache.pulsar.metadata.api.MetadataStoreException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -79,6 +82,10 @@ final class InkfastErrors {
             return Code.LedgerClosedException;
         } else if (error instanceof InkfastException.Denied || error instanceof ForeignLedgerException) {
             return Code.UnauthorizedAccessException;
+        } else if (error instanceof ClaimException || error instanceof MetadataStoreException
+                || error instanceof TimeoutException) {
+            // These come from the claim in Pulsar's metadata store.
+            return Code.MetaStoreException;
         } else if (error instanceof InkfastException.Internal) {
             return Code.UnexpectedConditionException;
         } else if (error instanceof InkfastException.Invalid || error instanceof IllegalArgumentException) {

@@ -6,8 +6,10 @@ import static org.testng.Assert.assertNull;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.ScheduledFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import org.apache.pulsar.client.api.Consumer;
@@ -19,18 +21,23 @@ import org.apache.pulsar.client.api.PulsarClientException;
 import org.apache.pulsar.client.api.Reader;
 import org.apache.pulsar.client.api.Schema;
 import org.apache.pulsar.common.policies.data.RetentionPolicies;
+import org.apache.pulsar.common.schema.SchemaInfo;
+import org.apache.pulsar.common.schema.SchemaType;
 
-/** Sends numbered messages to many topics while servers fail, and verifies them. tests/pulsar/brokers.py controls it. */
+/** Sends numbered messages to many topics while servers fail, and verifies them. The scripts in tests/pulsar control it. */
 public final class Traffic extends Program {
-    private static final int TOPICS_PER_NAMESPACE = 10;
     private static final int UNACKNOWLEDGED_MAX = 100;
     /** A topic has made progress after more messages than can have been in flight. */
     private static final int PROGRESS = 2 * UNACKNOWLEDGED_MAX;
+    private static final SchemaInfo FIRST_SCHEMA = SchemaInfo.builder().name("first").type(SchemaType.INT64)
+            .schema(new byte[0]).properties(Map.of("is", "first")).build();
 
     private final PulsarClient client;
     private final Features features;
     private final List<Topic> topics = new ArrayList<>();
     private final ScheduledExecutorService sender = Executors.newSingleThreadScheduledExecutor();
+    private final List<String> namespaces = new ArrayList<>();
+    private ScheduledFuture<?> sending;
     private volatile Object failure;
 
     /** A topic with a producer that repeats a message until it is acknowledged, and a consumer. */
@@ -41,8 +48,9 @@ public final class Traffic extends Program {
         final AtomicLong acknowledged = new AtomicLong();
         final AtomicLong received = new AtomicLong();
 
-        Topic(String name) throws PulsarClientException {
+        Topic(String name) throws Exception {
             this.name = name;
+            admin.schemas().createSchema(name, FIRST_SCHEMA);
             client.newConsumer(Schema.INT64).topic(name).subscriptionName("live").messageListener(this::receive).subscribe();
             producer = client.newProducer(Schema.INT64).topic(name).producerName("numbers").enableBatching(false)
                     .sendTimeout(0, TimeUnit.SECONDS).create();
@@ -86,7 +94,15 @@ public final class Traffic extends Program {
         switch (request.get(0)) {
             case "use-features" -> features.use();
             case "verify-features" -> features.verify();
+            case "add-topics" -> addTopics(
+                    Integer.parseInt(request.get(1)), Integer.parseInt(request.get(2)), Integer.parseInt(request.get(3)));
             case "start" -> start();
+            case "pause" -> {
+                return String.valueOf(pause());
+            }
+            case "end-retention" -> endRetention();
+            case "unload" -> unload();
+            case "verify-schemas" -> verifySchemas();
             case "await-progress" -> awaitProgress();
             case "owner" -> {
                 return String.valueOf(URI.create(admin.lookups().lookupTopic(topics.get(0).name)).getPort());
@@ -99,16 +115,52 @@ public final class Traffic extends Program {
         return "";
     }
 
-    private void start() throws Exception {
-        for (String namespace : List.of(createNamespace("two", 2, 2), createNamespace("three", 3, 2))) {
-            admin.namespaces().setDeduplicationStatus(namespace, true);
-            admin.namespaces().setRetention(namespace, new RetentionPolicies(-1, -1));
-            for (int number = 0; number < TOPICS_PER_NAMESPACE; number++) {
-                topics.add(new Topic("persistent://" + namespace + "/topic-" + number));
-            }
+    /** Creates a namespace that retains all messages, with this many topics. */
+    private void addTopics(int count, int ensemble, int ackQuorum) throws Exception {
+        String namespace = createNamespace("ensemble-" + ensemble, ensemble, ackQuorum);
+        namespaces.add(namespace);
+        admin.namespaces().setDeduplicationStatus(namespace, true);
+        admin.namespaces().setRetention(namespace, new RetentionPolicies(-1, -1));
+        for (int number = 0; number < count; number++) {
+            topics.add(new Topic("persistent://" + namespace + "/topic-" + number));
         }
-        sender.scheduleWithFixedDelay(() -> topics.forEach(Topic::send), 0, 10, TimeUnit.MILLISECONDS);
+    }
+
+    private void start() throws Exception {
+        sending = sender.scheduleWithFixedDelay(() -> topics.forEach(Topic::send), 0, 10, TimeUnit.MILLISECONDS);
         awaitProgress();
+    }
+
+    /** Returns the number of all messages so far, once each was acknowledged and received. */
+    private long pause() throws Exception {
+        // In the sender's thread, no round of messages is under way.
+        sender.submit(() -> sending.cancel(false)).get(TIMEOUT_SECONDS, TimeUnit.SECONDS);
+        long total = 0;
+        for (Topic topic : topics) {
+            awaitReceipt(topic, topic.sent.get());
+            total += topic.sent.get();
+        }
+        return total;
+    }
+
+    private void endRetention() throws Exception {
+        for (String namespace : namespaces) {
+            admin.namespaces().setRetention(namespace, new RetentionPolicies(0, 0));
+        }
+    }
+
+    private void unload() throws Exception {
+        for (String namespace : namespaces) {
+            admin.namespaces().unload(namespace);
+        }
+        awaitProgress();
+    }
+
+    /** Pulsar would replace a lost schema by the producer's, which lacks the properties of the first one. */
+    private void verifySchemas() throws Exception {
+        for (Topic topic : topics) {
+            assertEquals(admin.schemas().getSchemaInfo(topic.name, 0).getProperties(), FIRST_SCHEMA.getProperties());
+        }
     }
 
     private void awaitProgress() throws Exception {
@@ -125,13 +177,10 @@ public final class Traffic extends Program {
         });
     }
 
-    /** Reads each topic from its beginning, and returns the number of all messages. */
+    /** Pauses, reads each topic from its beginning, and returns the number of all messages. */
     private long verify() throws Exception {
-        sender.shutdown();
-        sender.awaitTermination(TIMEOUT_SECONDS, TimeUnit.SECONDS);
-        long total = 0;
+        long total = pause();
         for (Topic topic : topics) {
-            awaitReceipt(topic, topic.sent.get());
             long count = 0;
             try (Reader<Long> reader =
                     client.newReader(Schema.INT64).topic(topic.name).startMessageId(MessageId.earliest).create()) {
@@ -140,7 +189,6 @@ public final class Traffic extends Program {
                 }
             }
             assertEquals(count, topic.sent.get(), topic.name);
-            total += count;
         }
         return total;
     }

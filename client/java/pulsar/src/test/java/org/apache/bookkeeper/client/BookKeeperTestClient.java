@@ -3,9 +3,13 @@ package org.apache.bookkeeper.client;
 import io.inkfast.Client;
 import io.inkfast.Config;
 import io.inkfast.TestCluster;
-import io.inkfast.pulsar.Claim;
+import io.inkfast.pulsar.Fixtures;
 import io.inkfast.pulsar.OwnLedgers;
+import io.inkfast.pulsar.StoredClaim;
 import java.time.Duration;
+import java.util.Collections;
+import java.util.Map;
+import java.util.WeakHashMap;
 import org.apache.bookkeeper.conf.ClientConfiguration;
 import org.apache.bookkeeper.test.BookKeeperClusterTestCase;
 import org.apache.zookeeper.ZooKeeper;
@@ -13,6 +17,9 @@ import org.mockito.Mockito;
 
 /** Takes the place of the client in the managed ledger's tests. */
 public class BookKeeperTestClient extends InkfastBookKeeper {
+    /** All clients of a cluster belong to one Pulsar cluster. */
+    private static final Map<TestCluster, StoredClaim> CLAIMS = Collections.synchronizedMap(new WeakHashMap<>());
+
     /** Connects to the cluster of the test that runs now. */
     public BookKeeperTestClient(ClientConfiguration ignored) {
         this(BookKeeperClusterTestCase.cluster());
@@ -26,7 +33,7 @@ public class BookKeeperTestClient extends InkfastBookKeeper {
         // The tests expect a write without enough bookies to fail soon.
         Client client = Client.connect(
                 Config.fromFile(cluster.configFile()).withDeadline(Config.Deadline.QUORUM, Duration.ofSeconds(5)));
-        return new OwnLedgers(client, new Claim(client.clusterId(), "pulsar", "test"));
+        return new OwnLedgers(client, CLAIMS.computeIfAbsent(cluster, it -> Fixtures.claimOfNewPulsar(client)), false);
     }
 
     @Override
