@@ -4,15 +4,18 @@ client/java/pulsar/check runs this. The Java program Traffic produces the messag
 """
 
 import asyncio
+import contextlib
 import os
+import re
 import signal
 import sys
+from http.client import HTTPConnection
 from pathlib import Path
 
 from inkfast_cluster import InkfastCluster
-from launcher.processes import Supervisor, require
+from launcher.processes import DEADLINE, Process, Supervisor, require, until
 from peers import ask
-from pulsar_cluster import Pulsar, admit_pulsar
+from pulsar_cluster import Broker, Pulsar, admit_pulsar
 from script import note, run_script, supervise_in_new_directory
 from steps import COMMON_SETTINGS, JVM_OPTIONS, kill_and_restart, owner, raise_ids_as_advised, run_step
 
@@ -41,6 +44,37 @@ async def require_all_components(cluster: InkfastCluster) -> None:
     ledgers = await cluster.query("ledger", "list", "--namespace", "pulsar")
     for component in ["managed-ledger", "schema", "compacted-ledger", "delayed-index-bucket"]:
         require(any(component in str(ledger["custom_metadata"]) for ledger in ledgers), f"no ledger is for {component}")
+
+
+async def outlast_metastore(cluster: InkfastCluster, pulsar: Pulsar, traffic: Process) -> None:
+    """A rollover that begins before a broker has noticed the outage would wait, so the messages pause until then."""
+    await ask(traffic, "pause")
+    running = [broker.running for broker in pulsar.brokers if broker.running.is_running]
+    earlier = [len(process.errors()) for process in running]
+    [member] = cluster.members
+    await cluster.stop(member)
+
+    def have_all_noticed() -> bool:
+        return all("postpones rollovers" in it.errors()[start:] for it, start in zip(running, earlier, strict=True))
+
+    await until("the brokers' warnings", have_all_noticed)
+    # These are 600 messages for each topic, which is more than a ledger takes.
+    await ask(traffic, "start")
+    await ask(traffic, "await-progress")
+    await ask(traffic, "await-progress")
+    await cluster.start(member, joins=False)
+    await ask(traffic, "await-progress")
+
+
+async def require_metrics_and_warnings(broker: Broker) -> None:
+    """The broker has written to a bookie that was killed since."""
+    with contextlib.closing(HTTPConnection("127.0.0.1", broker.web_port, timeout=DEADLINE)) as connection:
+        connection.request("GET", "/metrics/")
+        metrics = connection.getresponse().read().decode()
+    require(
+        re.search(r"^inkfast_client_appended_records_total\S* [1-9]", metrics, re.MULTILINE), "/metrics lacks appends"
+    )
+    require(re.search(r" WARN \[inkfast-events\] ", broker.running.errors()), "the log lacks the library's warnings")
 
 
 async def require_refusal(pulsar: Pulsar, settings: dict[str, object], reason: str) -> None:
@@ -80,6 +114,10 @@ async def run(supervisor: Supervisor, home: Path) -> None:
     note("killing a bookie")
     await kill_bookie_in_use(cluster)
     await ask(traffic, "await-progress")
+
+    note("killing the metastore while ledgers become full")
+    await outlast_metastore(cluster, pulsar, traffic)
+    await require_metrics_and_warnings(await owner(pulsar, traffic))
 
     [messages] = await ask(traffic, "verify")
     await ask(traffic, "verify-features")

@@ -2,13 +2,21 @@ package io.inkfast.pulsar;
 
 import io.netty.channel.EventLoopGroup;
 import io.opentelemetry.api.OpenTelemetry;
+import java.io.IOException;
 import java.util.List;
+import org.apache.bookkeeper.client.InkfastBookKeeper;
+import org.apache.bookkeeper.mledger.ManagedLedgerFactoryConfig;
+import org.apache.bookkeeper.mledger.impl.ManagedLedgerFactoryImpl;
+import org.apache.bookkeeper.mledger.impl.ManagedLedgerFactoryImpl.BookkeeperFactoryForCustomEnsemblePlacementPolicy;
+import org.apache.bookkeeper.stats.StatsLogger;
 import org.apache.pulsar.broker.BookKeeperClientFactory;
 import org.apache.pulsar.broker.ManagedLedgerClientFactory;
 import org.apache.pulsar.broker.PulsarService;
 import org.apache.pulsar.broker.ServiceConfiguration;
 import org.apache.pulsar.broker.delayed.BucketDelayedDeliveryTrackerFactory;
 import org.apache.pulsar.broker.service.schema.BookkeeperSchemaStorageFactory;
+import org.apache.pulsar.broker.storage.BookkeeperManagedLedgerStorageClass;
+import org.apache.pulsar.broker.storage.ManagedLedgerStorageClass;
 import org.apache.pulsar.common.protocol.schema.SchemaStorage;
 import org.apache.pulsar.metadata.api.extended.MetadataStoreExtended;
 import org.slf4j.Logger;
@@ -23,9 +31,14 @@ import org.slf4j.LoggerFactory;
 public final class InkfastStorage extends ManagedLedgerClientFactory {
     private static final Logger LOG = LoggerFactory.getLogger(InkfastStorage.class);
 
+    /** These are null until the broker has connected. */
+    private OwnLedgers ledgers;
+    private MetastoreWatch watch;
+
     @Override
     public void initialize(ServiceConfiguration conf, MetadataStoreExtended store, BookKeeperClientFactory ignored,
             EventLoopGroup loops, OpenTelemetry telemetry) throws Exception {
+        BrokerLog.install();
         Settings.check(conf);
         List<String> ignoredSettings = Settings.ignored(conf);
         if (!ignoredSettings.isEmpty()) {
@@ -53,6 +66,35 @@ public final class InkfastStorage extends ManagedLedgerClientFactory {
             new Brokers(metadata).announceOwn();
             LOG.info("The ledgers move to the Inkfast namespace {}. This storage is experimental", claim.namespace());
         }
+    }
+
+    @Override
+    protected ManagedLedgerFactoryImpl createManagedLedgerFactory(MetadataStoreExtended store, OpenTelemetry telemetry,
+            BookkeeperFactoryForCustomEnsemblePlacementPolicy clients, ManagedLedgerFactoryConfig config, StatsLogger stats)
+            throws Exception {
+        ledgers = ((InkfastBookKeeper) clients.get().join()).ledgers();
+        watch = new MetastoreWatch(ledgers::probeMetastore);
+        return new ManagedLedgerFactoryImpl(store, clients, config, stats, telemetry) {
+            @Override
+            public boolean isMetadataServiceAvailable() {
+                return super.isMetadataServiceAvailable() && watch.isAvailable();
+            }
+        };
+    }
+
+    @Override
+    public ManagedLedgerStorageClass getDefaultStorageClass() {
+        return super.getDefaultStorageClass() instanceof BookkeeperManagedLedgerStorageClass stock
+                ? new BrokerMetrics(stock, ledgers::metrics)
+                : null;
+    }
+
+    @Override
+    public void close() throws IOException {
+        if (watch != null) {
+            watch.close();
+        }
+        super.close();
     }
 
     /** Stores the schemas in Inkfast. */

@@ -26,6 +26,8 @@ import org.apache.bookkeeper.client.BKException;
 public final class OwnLedgers implements AutoCloseable {
     /** The key of the claim's id in a ledger's custom metadata. */
     private static final String CLAIM_KEY = "pulsar/inkfast-claim";
+    /** No cluster reaches the highest ledger id, so the metastore responds to its lookup without reading much. */
+    private static final long UNUSED_ID = (1L << 53) - 1;
 
     private final Client client;
     private final StoredClaim stored;
@@ -147,6 +149,17 @@ public final class OwnLedgers implements AutoCloseable {
     /** Lists the cluster's bookies. */
     public CompletableFuture<List<BookieInfo>> bookies() {
         return client.listBookiesAsync();
+    }
+
+    /** Returns whether the metastore responds, even if with a refusal. The future does not fail. */
+    public CompletableFuture<Boolean> probeMetastore() {
+        return client.openLedgerAsync(UNUSED_ID).handle((reader, error) ->
+                !(error instanceof InkfastException.Unavailable || error instanceof InkfastException.TimedOut));
+    }
+
+    /** Returns the metrics of all clients in the process, in Prometheus format. */
+    String metrics() {
+        return client.metrics();
     }
 
     @Override

@@ -32,7 +32,7 @@ final class Settings {
         if (file.isEmpty()) {
             throw new IllegalArgumentException("set " + CONFIG + " in broker.conf to the path of Inkfast's client.toml");
         }
-        return Config.fromFile(Path.of(file));
+        return Config.fromFile(Path.of(file)).withMetrics(true);
     }
 
     static String namespace(ServiceConfiguration conf) {

@@ -12,6 +12,7 @@ import io.inkfast.LedgerState;
 import io.inkfast.LedgerWriter;
 import io.inkfast.TestCluster;
 import io.netty.buffer.ByteBuf;
+import io.netty.buffer.ByteBufUtil;
 import io.netty.buffer.Unpooled;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
@@ -32,6 +33,8 @@ import org.apache.bookkeeper.client.BookKeeper;
 import org.apache.bookkeeper.client.BookKeeper.DigestType;
 import org.apache.bookkeeper.client.InkfastBookKeeper;
 import org.apache.bookkeeper.client.LedgerHandle;
+import org.apache.bookkeeper.client.api.LedgerEntries;
+import org.apache.pulsar.broker.ServiceConfiguration;
 import org.testng.annotations.AfterMethod;
 import org.testng.annotations.BeforeMethod;
 import org.testng.annotations.Test;
@@ -161,6 +164,26 @@ public final class ClientTest {
             assertEquals(expectThrows(BKException.class, () -> handle.readUnconfirmedEntries(1, 2)).getCode(),
                     Code.ReadException);
         }
+    }
+
+    public void entriesThatAreReadAreInDirectMemoryUntilTheirRelease() throws Exception {
+        LedgerHandle handle = create(connect("own", it -> it));
+        handle.addEntry(ENTRY);
+        ByteBuf buffer;
+        try (LedgerEntries entries = handle.read(0, 0)) {
+            buffer = entries.getEntry(0).getEntryBuffer();
+            assertTrue(buffer.isDirect());
+            assertEquals(ByteBufUtil.getBytes(buffer), ENTRY);
+        }
+        assertEquals(buffer.refCnt(), 0);
+    }
+
+    public void aLedgerThatWouldNotSurviveTheLossOfARackIsNotCreated() throws Exception {
+        ServiceConfiguration conf = Fixtures.conf("inkfastConfig=" + cluster.configFile(), "inkfastSurviveRackLoss=true");
+        try (BookKeeper client = Fixtures.startBroker(conf, Fixtures.newStore())) {
+            expectThrows(BKException.class, () -> client.createLedger(3, 3, 1, DigestType.CRC32C, PASSWORD));
+        }
+        connect("own", it -> it).createLedger(3, 3, 1, DigestType.CRC32C, PASSWORD);
     }
 
     public void everyInheritedMethodIsListedAndTheDerivedOnesWork() throws Exception {

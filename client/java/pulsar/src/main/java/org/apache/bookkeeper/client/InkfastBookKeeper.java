@@ -44,6 +44,11 @@ public class InkfastBookKeeper extends BookKeeper {
         this.workers = workers;
     }
 
+    /** Returns the connection to Inkfast. */
+    public OwnLedgers ledgers() {
+        return ledgers;
+    }
+
     /** Creates a ledger. The request's ordering key chooses the thread of its callbacks, and may be null. */
     final CompletableFuture<LedgerHandle> create(InkfastBuilders.Create request) {
         return call(thread(0, request.orderingKey()), () -> startCreation(request));
@@ -191,7 +196,7 @@ public class InkfastBookKeeper extends BookKeeper {
 
     /** Returns whether the metastore responds. */
     public CompletableFuture<Boolean> isDriverMetadataServiceAvailable() {
-        return ledgers.bookies().handle((bookies, error) -> error == null);
+        return ledgers.probeMetastore();
     }
 
     @Override

@@ -3,7 +3,6 @@ package org.apache.bookkeeper.client;
 import io.inkfast.LedgerState;
 import io.inkfast.pulsar.OwnLedgers;
 import io.netty.buffer.ByteBuf;
-import io.netty.buffer.Unpooled;
 import java.security.GeneralSecurityException;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -25,6 +24,7 @@ import org.apache.bookkeeper.client.impl.LedgerEntryImpl;
 import org.apache.bookkeeper.net.BookieId;
 import org.apache.bookkeeper.versioning.Version;
 import org.apache.bookkeeper.versioning.Versioned;
+import org.apache.pulsar.common.allocator.PulsarByteBufAllocator;
 
 /**
  * BookKeeper's handle, for a ledger in Inkfast. All callbacks of a handle run in one thread, in order. A method without
@@ -172,11 +172,18 @@ public abstract class InkfastLedgerHandle extends LedgerHandle {
         asyncReadLastConfirmed(callback, context);
     }
 
+    /** Pulsar keeps entries in its cache and its dispatchers, and sizes these by the direct memory. So it gets that kind. */
     private LedgerEntries convert(List<io.inkfast.LedgerEntry> entries) {
         List<org.apache.bookkeeper.client.api.LedgerEntry> converted = new ArrayList<>(entries.size());
-        for (io.inkfast.LedgerEntry entry : entries) {
-            byte[] payload = entry.payload();
-            converted.add(LedgerEntryImpl.create(ledgerId, entry.id(), payload.length, Unpooled.wrappedBuffer(payload)));
+        try {
+            for (io.inkfast.LedgerEntry entry : entries) {
+                byte[] payload = entry.payload();
+                ByteBuf direct = PulsarByteBufAllocator.DEFAULT.directBuffer(payload.length).writeBytes(payload);
+                converted.add(LedgerEntryImpl.create(ledgerId, entry.id(), payload.length, direct));
+            }
+        } catch (OutOfMemoryError full) {
+            converted.forEach(org.apache.bookkeeper.client.api.LedgerEntry::close);
+            throw full;
         }
         return LedgerEntriesImpl.create(converted);
     }

@@ -11,6 +11,8 @@ import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import org.apache.bookkeeper.client.BKException.Code;
 
 /**
@@ -27,6 +29,9 @@ class InkfastWritingHandle extends InkfastLedgerHandle {
     private record Add(ByteBuf entry, int length, InkfastErrors.Callback<Long> callback) {}
 
     private final LedgerWriter writer;
+    /** The last entry that the writer has confirmed, and whether a task that has not begun yet will report it. */
+    private final AtomicLong highestOutcome = new AtomicLong(INVALID_ENTRY_ID);
+    private final AtomicBoolean isReportPlanned = new AtomicBoolean();
     /** Guards the fields below. The handle's own monitor is left to BookKeeper's code. */
     private final Object lock = new Object();
     /** The appends that were sent and have no outcome yet, and those that wait for the budget, both in order. */
@@ -83,16 +88,23 @@ class InkfastWritingHandle extends InkfastLedgerHandle {
                 }
                 sent.add(waiting.remove());
                 add.entry().release();
-                outcome.whenCompleteAsync(this::onOutcome, thread);
+                outcome.whenComplete(this::onOutcome);
             }
         }
     }
 
+    /** Entries are confirmed in order, and many at once. So one task in the handle's thread reports all so far. */
     private void onOutcome(Long id, Throwable error) {
         if (error != null) {
-            close(error);
-        } else {
-            confirmThrough(id);
+            thread.execute(() -> close(error));
+            return;
+        }
+        highestOutcome.accumulateAndGet(id, Math::max);
+        if (isReportPlanned.compareAndSet(false, true)) {
+            thread.execute(() -> {
+                isReportPlanned.set(false);
+                confirmThrough(highestOutcome.get());
+            });
         }
     }
 
