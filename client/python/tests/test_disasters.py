@@ -60,7 +60,7 @@ class DisastersTest(TestCase):
             mkdir -p machines/n1
             (cat client.toml; echo 'identity = "archiver"') >machines/n1/archiver.toml
         """
-        lines = block("deploy.md", "Set up the archive", 1).splitlines(True)
+        lines = block("deploy.md", "Set up the archive").splitlines(True)
         setup = "".join(certify if "inkfast configure" in line else line for line in lines)
         [archive] = [line for line in setup.splitlines() if "archive copy" in line]
         number, history, committed = 0, {}, None

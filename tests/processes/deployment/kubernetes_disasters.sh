@@ -36,9 +36,9 @@ verify_writers
 
 step "archive the logs in a directory, which stands for S3"
 export ARCHIVE=/mnt/archive
-as_root env -C /mnt bash -ec "$(block deploy.md "Set up the archive")"
+as_root env -C /mnt bash -ec "$(block deploy.md "Keep the backups on a file server")"
 sed 's/^certs = .*/certs = "certs"/' certs/client.toml >client.toml
-follow deploy.md "Set up the archive" 2
+follow deploy.md "Set up the archive"
 
 step "make the next backup due"
 await "the member has written its first backup" has_new_backup

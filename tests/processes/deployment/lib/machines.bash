@@ -8,7 +8,7 @@ source "$lib/writers.bash"
 for number in 1 2 3 4; do echo "$(address_of $((256 + number))) n$number"; done >>"$names"
 
 # All machines inherit /mnt, which stands for the file server. As with NFS, only numeric ids count there.
-as_root env -C /mnt bash -ec "$(block deploy.md "Set up the archive")"
+as_root env -C /mnt bash -ec "$(block deploy.md "Keep the backups on a file server")"
 
 # The package has a script in place of the binary, which is too large for the memory of so many machines.
 # Like the binary, it names versions of the C library.
@@ -76,7 +76,8 @@ deploy() {
 # Follows the whole runbook.
 deploy_with_archive() {
     deploy
-    for number in 2 3; do follow deploy.md "Set up the archive" $number; done
+    follow deploy.md "Keep the backups on a file server" 2
+    for number in 1 2; do follow deploy.md "Set up the archive" $number; done
     follow deploy.md "Back up the metastore"
 }
 
