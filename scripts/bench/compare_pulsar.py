@@ -2,13 +2,15 @@
 """Measures the same Pulsar broker on Inkfast and on BookKeeper, and prints the table of client/java/pulsar/README.md.
 
 Each store has three bookies, its own broker and its own ZooKeeper, all on loopback. Both are warmed up, and then take
-turns. The table has medians. The run takes about 7 minutes, and needs 12 GiB of memory and 30 GB of disk space.
+turns. The table has medians. The run needs 12 GiB of memory and 30 GB of disk space.
 
 First run `client/java/pulsar/check --all`. INKFAST is the path of the command; without it, the command is built.
 """
 
 import argparse
 import asyncio
+import contextlib
+import math
 import os
 import statistics
 from collections import defaultdict
@@ -39,12 +41,33 @@ class Load:
     is_batched: bool = False
 
 
-LOADS = [
+@dataclass(frozen=True)
+class Backlog:
+    """One subscription catches up on unbatched messages. The topics were written in turn."""
+
+    title: str
+    topics: int
+    messages_per_topic: int
+    has_holes: bool = False
+    is_from_disk: bool = False
+
+
+LOADS: list[Load | Backlog] = [
     Load("Unbatched, 1,000 in flight", 1000),
     Load("Batched, 1,000 in flight", 1000, is_batched=True),
     Load("Batched, 10,000 in flight", 10_000, is_batched=True),
     Load("Unbatched, 1,000 per second", 1000, rate=1000),
+    Backlog("Backlog, every second message acknowledged", 1, 20_000, has_holes=True),
+    Backlog("Backlog of one among 100 topics, from the disk", 100, 5000, is_from_disk=True),
 ]
+
+
+def drop_page_cache(directory: Path) -> None:
+    os.sync()
+    for path in directory.rglob("*"):
+        # A bookie may delete a file meanwhile.
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 @dataclass(frozen=True)
@@ -53,12 +76,26 @@ class Store:
     client: Process
     broker: Process
     bookies: Sequence[Process]
+    home: Path
 
-    async def measure(self, load: Load, seconds: int) -> list[float]:
-        """Returns a figure for each column. The CPU times are per message."""
+    async def measure(self, load: Load | Backlog, seconds: int) -> list[float]:
+        """Returns a figure for each column. A backlog has no latency."""
+        if isinstance(load, Load):
+            return await self.measure_request("stream", load.window, load.rate, load.is_batched, seconds)
+        await ask(self.client, "fill", load.topics, load.messages_per_topic, load.has_holes)
+        if load.is_from_disk:
+            # Within their flush interval, BookKeeper's bookies write their caches to their entry logs.
+            await asyncio.sleep(12)
+            drop_page_cache(self.home)
+        figures = await self.measure_request("drain")
+        await ask(self.client, "delete")
+        return figures
+
+    async def measure_request(self, *request: object) -> list[float]:
+        """The CPU times are per message."""
         groups = [[self.broker.child.pid], [bookie.child.pid for bookie in self.bookies]]
         before = [cpu_seconds(*pids) for pids in groups]
-        messages, rate, p99_us = await ask(self.client, load.window, load.rate, load.is_batched, seconds)
+        messages, rate, p99_us = await ask(self.client, *request)
         cpu_us = [(cpu_seconds(*pids) - start) * 1e6 / messages for pids, start in zip(groups, before, strict=True)]
         memory_kib = figure(Path(f"/proc/{self.bookies[0].child.pid}/status").read_text(), "VmRSS:")
         return [rate, p99_us / 1000, *cpu_us, memory_kib / 1024]
@@ -67,7 +104,7 @@ class Store:
 async def start_broker(name: str, pulsar: Pulsar, settings: dict[str, object], bookies: Sequence[Process]) -> Store:
     await pulsar.initialize(broker_count=1)
     await pulsar.start(pulsar.brokers[0], settings)
-    return Store(name, await pulsar.start_client("Load"), pulsar.brokers[0].running, bookies)
+    return Store(name, await pulsar.start_client("Load"), pulsar.brokers[0].running, bookies, pulsar.home)
 
 
 async def on_inkfast(pulsar: Pulsar, inkfast: Path) -> Store:
@@ -93,7 +130,7 @@ async def compare(arguments: argparse.Namespace, inkfast: Path, supervisor: Supe
         await on_inkfast(new_pulsar(home / "inkfast"), inkfast),
         await on_bookkeeper(new_pulsar(home / "bookkeeper"), arguments.flush_when_empty),
     ]
-    samples: dict[tuple[Load, str], list[list[float]]] = defaultdict(list)
+    samples: dict[tuple[Load | Backlog, str], list[list[float]]] = defaultdict(list)
     for number in range(-WARM_UP_ROUNDS, arguments.rounds):
         for store in stores[:: -1 if number % 2 else 1]:
             for load in LOADS:
@@ -110,7 +147,7 @@ async def compare(arguments: argparse.Namespace, inkfast: Path, supervisor: Supe
     for load in LOADS:
         for store in stores:
             medians = [statistics.median(column) for column in zip(*samples[load, store.name], strict=True)]
-            cells = [f"{value:,.{1 if value < 20 else 0}f}" for value in medians]
+            cells = ["" if math.isnan(value) else f"{value:,.{1 if value < 20 else 0}f}" for value in medians]
             print(f"| {load.title} | {store.name} |", " | ".join(cells), "|")
 
 

@@ -7,6 +7,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
+import java.util.stream.Stream;
 import org.HdrHistogram.ConcurrentHistogram;
 import org.HdrHistogram.Histogram;
 import org.apache.pulsar.client.api.Consumer;
@@ -16,8 +17,9 @@ import org.apache.pulsar.client.api.PulsarClient;
 /**
  * Sends messages of 1 KiB to a new topic at 3/3/2, which has one consumer. scripts/bench/compare_pulsar.py controls it.
  *
- * <p>A request has the messages in flight, the rate or 0 for no limit, whether to batch, and the seconds. The response has
- * the number of messages, their rate up to the consumer's last receipt, and the producer's p99 in microseconds.
+ * <p>The request {@code stream} has the messages in flight, the rate or 0 for no limit, whether to batch, and the seconds.
+ * The response has the number of messages, their rate up to the consumer's last receipt, and the producer's p99 in
+ * microseconds. The requests {@code fill}, {@code drain} and {@code delete} are those of a {@link Backlog}.
  */
 public final class Load extends Program {
     private static final long NANOS_PER_SECOND = TimeUnit.SECONDS.toNanos(1);
@@ -26,6 +28,7 @@ public final class Load extends Program {
     private final String namespace;
     private final byte[] payload = new byte[1024];
     private int topics;
+    private Backlog backlog;
 
     private Load(String[] urls) throws Exception {
         super(urls);
@@ -40,7 +43,30 @@ public final class Load extends Program {
 
     @Override
     String respond(List<String> request) throws Exception {
-        String topic = "persistent://" + namespace + "/topic-" + topics++;
+        switch (request.get(0)) {
+            case "stream" -> {
+                return stream(request.subList(1, request.size()));
+            }
+            case "fill" -> {
+                List<String> names = Stream.generate(this::newTopic).limit(Integer.parseInt(request.get(1))).toList();
+                backlog = new Backlog(client, admin, names);
+                backlog.fill(payload, Integer.parseInt(request.get(2)), Boolean.parseBoolean(request.get(3)));
+            }
+            case "drain" -> {
+                return backlog.drain();
+            }
+            case "delete" -> backlog.delete();
+            default -> throw new IllegalArgumentException("unknown request " + request);
+        }
+        return "";
+    }
+
+    private String newTopic() {
+        return "persistent://" + namespace + "/topic-" + topics++;
+    }
+
+    private String stream(List<String> request) throws Exception {
+        String topic = newTopic();
         AtomicLong received = new AtomicLong();
         Consumer<byte[]> consumer = client.newConsumer().topic(topic).subscriptionName("load").receiverQueueSize(10_000)
                 .messageListener((self, message) -> {
