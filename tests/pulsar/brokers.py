@@ -13,11 +13,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from inkfast_cluster import InkfastCluster
-from launcher.processes import DEADLINE, Process, Supervisor, require, until
+from launcher.processes import DEADLINE, Process, Supervisor, require, until, within
 from peers import ask
 from pulsar_cluster import Broker, Pulsar, admit_pulsar
 from script import note, run_script, supervise_in_new_directory
-from steps import COMMON_SETTINGS, JVM_OPTIONS, kill_and_restart, owner, raise_ids_as_advised, run_step
+from steps import COMMON_SETTINGS, JVM_OPTIONS, kill_and_restart, owner, raise_ids_as_advised, run_step, try_step
 
 SETTINGS = COMMON_SETTINGS | {
     "transactionCoordinatorEnabled": "true",
@@ -83,6 +83,13 @@ async def require_refusal(pulsar: Pulsar, settings: dict[str, object], reason: s
     require(reason in process.errors(), f"a broker did not say {reason!r}: {process.describe_exit()}")
 
 
+async def await_no_brokers(pulsar: Pulsar, settings: dict[str, object]) -> None:
+    """The step changes nothing yet, because the new cluster's ids are too low."""
+    printed = "stop these brokers"
+    while "stop these brokers" in printed:
+        _, printed = await try_step(pulsar, settings, "replace-cluster", "--accept-loss")
+
+
 async def run(supervisor: Supervisor, home: Path) -> None:
     inkfast = Path(os.environ["INKFAST_COMMAND"])
     cluster = InkfastCluster(supervisor, home, inkfast)
@@ -139,6 +146,7 @@ async def run(supervisor: Supervisor, home: Path) -> None:
     for daemon in cluster.daemons:
         if daemon.process:
             await cluster.stop(daemon)
+    await within("the end of the killed brokers' sessions", await_no_brokers(pulsar, settings))
     await raise_ids_as_advised(pulsar, other, settings, "replace-cluster", "--accept-loss")
     await run_step(pulsar, settings, "replace-cluster", "--accept-loss")
     await pulsar.start(pulsar.brokers[0], settings)

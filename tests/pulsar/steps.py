@@ -33,6 +33,7 @@ async def kill_and_restart(pulsar: Pulsar, broker: Broker, traffic: Process, set
     """The other broker takes all topics over before the restart."""
     await broker.running.stop()
     await ask(traffic, "await-progress")
+    await ask(traffic, "await-one-broker")
     await pulsar.start(broker, settings)
 
 

@@ -104,6 +104,8 @@ public final class Traffic extends Program {
             case "unload" -> unload();
             case "verify-schemas" -> verifySchemas();
             case "await-progress" -> awaitProgress();
+            case "await-one-broker" ->
+                    eventually("one broker is registered", () -> admin.brokers().getActiveBrokers().size() == 1);
             case "owner" -> {
                 return String.valueOf(URI.create(admin.lookups().lookupTopic(topics.get(0).name)).getPort());
             }
