@@ -10,7 +10,10 @@ from launcher.processes import Process, Supervisor
 from loads import Appends, Quorums, System
 from peers import ask, build_client, free_ports, run_tool, start_server, wait_for_port, write_properties
 
+# Without this option, Netty 4.2 avoids `Unsafe` on Java 25, and concurrent writes then corrupt a bookie's write cache.
+ALLOW_UNSAFE = "--sun-misc-unsafe-memory-access=allow"
 JVM_OPTIONS = [
+    ALLOW_UNSAFE,
     *(f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ["java.io", "java.util.zip", "java.nio"]),
     "--add-opens=java.base/jdk.internal.misc=ALL-UNNAMED",
     "-Dio.netty.tryReflectionSetAccessible=true",

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bookkeeper_cluster import start_zookeeper
+from bookkeeper_cluster import ALLOW_UNSAFE, start_zookeeper
 from launcher.cluster import Cluster
 from launcher.processes import Process, Supervisor, require, until
 from peers import free_ports, run_tool, start_server, write_properties
@@ -13,6 +13,7 @@ from script import HERE
 ADAPTER = HERE.parents[1] / "client/java/pulsar"
 OPENED_PACKAGES = ["java.io", "java.lang", "java.nio", "java.util.zip", "jdk.internal.misc", "sun.net", "sun.nio.ch"]
 JVM_OPTIONS = [
+    ALLOW_UNSAFE,
     *(f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in OPENED_PACKAGES),
     "--add-opens=java.base/jdk.internal.platform=ALL-UNNAMED",
     "--add-opens=java.management/sun.management=ALL-UNNAMED",
