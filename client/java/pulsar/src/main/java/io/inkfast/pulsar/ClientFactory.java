@@ -59,16 +59,16 @@ final class ClientFactory implements BookKeeperClientFactory {
         Client client = Client.connect(Settings.clientConfig(conf));
         try {
             Metadata metadata = new Metadata(store);
-            boolean hasMoved = StoredClaim.find(metadata).filter(it -> it.initial().bookKeeperEnd() > 0).isPresent();
-            if (!hasMoved) {
+            boolean isMoving = StoredClaim.find(metadata).filter(it -> it.initial().phase() != Claim.Phase.COMPLETE).isPresent();
+            if (!isMoving) {
                 Settings.checkWithoutBookKeeper(conf);
             }
             StoredClaim stored = StoredClaim.establish(store, client.clusterId(), Settings.namespace(conf));
             Claim claim = stored.initial();
             Settings.checkPermissions(client, claim.namespace());
             // A claim of release 0.1.8 has no checksum. But if it names a new cluster, that has none of Pulsar's ledgers.
-            if (claim.reservedEnd() == Claim.UNKNOWN && StoredClaim.signOfLedgers(metadata).isPresent()
-                    && !OwnLedgers.existIn(client, claim)) {
+            if (claim.reservedEnd() == Claim.UNKNOWN && !OwnLedgers.existIn(client, claim)
+                    && StoredClaim.listsLedgers(metadata)) {
                 throw Claim.edited();
             }
 

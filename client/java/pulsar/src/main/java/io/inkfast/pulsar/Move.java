@@ -170,10 +170,21 @@ final class Move {
 
     /** Ends the use of BookKeeper. From then on, its ledgers count as missing. */
     void finish(boolean acceptsLoss) throws Exception {
-        if (StoredClaim.find(metadata).orElseThrow(Move::notBegun).initial().phase() == Phase.COMPLETE) {
-            out.println("the brokers do not use BookKeeper");
-            return;
+        StoredClaim stored = StoredClaim.find(metadata).orElseThrow(Move::notBegun);
+        if (stored.initial().phase() == Phase.COMPLETE) {
+            // An earlier run may have ended right after its change of the phase.
+            stored.lockOutBookKeeper();
+        } else {
+            complete(acceptsLoss);
         }
+        brokers.forgetAll();
+        out.println("the brokers do not use BookKeeper");
+        if (conf.isBookkeeperMetadataStoreSeparated()) {
+            out.println("now remove bookkeeperMetadataServiceUri from all brokers, which no longer start with it");
+        }
+    }
+
+    private void complete(boolean acceptsLoss) throws Exception {
         StoredClaim stored = switchedClaim();
         refuseIfAny(brokers.withoutJar(), "restart these brokers with the jar first");
         try (OldBookKeeper old = connectOld()) {
@@ -188,10 +199,11 @@ final class Move {
                 return claim.withPhase(Phase.COMPLETE);
             }));
             stored.lockOutBookKeeper();
-            old.removePlaceholders(stored.initial());
+            // That lock is in Pulsar's store. With a store of its own, BookKeeper has only the placeholders.
+            if (!conf.isBookkeeperMetadataStoreSeparated()) {
+                old.removePlaceholders(stored.initial());
+            }
         }
-        brokers.forgetAll();
-        out.println("the brokers do not use BookKeeper");
     }
 
     private StoredClaim claimOfMove() {

@@ -6,6 +6,7 @@ import com.google.protobuf.ByteString;
 import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.protobuf.UnknownFieldSet;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -90,7 +91,11 @@ record SchemaLocators(ServiceConfiguration conf, Metadata metadata, Claim claim)
         for (long original : originals) {
             copies.put(original, copyLedger(client, original, path.substring(FOLDER.length() + 1)));
         }
-        if (!await(metadata.writeIf(path, withLedgers(locator, copies).toByteArray(), stored.get().getStat().getVersion()))) {
+        // A schema that was deleted and created again during the copy may have the same version.
+        boolean isSame = await(metadata.read(path))
+                .filter(now -> Arrays.equals(now.getValue(), stored.get().getValue())).isPresent();
+        byte[] edited = withLedgers(locator, copies).toByteArray();
+        if (!isSame || !await(metadata.writeIf(path, edited, stored.get().getStat().getVersion()))) {
             // The copies stay, because a write that was repeated after a lost connection also ends here.
             throw new ClaimException("the schema has changed meanwhile: repeat the step");
         }

@@ -72,7 +72,7 @@ final class Settings {
                         + "org.apache.pulsar.packages.management.storage.filesystem.FileSystemPackagesStorageProvider");
     }
 
-    /** Refuses settings that only a cluster which has moved from BookKeeper may have. */
+    /** Refuses settings that only a cluster which is moving from BookKeeper may have. */
     static void checkWithoutBookKeeper(ServiceConfiguration conf) {
         refuseIf(conf.isBookkeeperMetadataStoreSeparated(),
                 "remove bookkeeperMetadataServiceUri from all brokers: with it, a broker could start on BookKeeper, and "

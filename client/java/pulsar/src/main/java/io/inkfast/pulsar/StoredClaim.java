@@ -65,8 +65,20 @@ public final class StoredClaim {
     }
 
     /** Returns a folder which shows that Pulsar may have ledgers. */
-    static Optional<String> signOfLedgers(Metadata metadata) {
+    private static Optional<String> signOfLedgers(Metadata metadata) {
         return SIGNS_OF_LEDGERS.stream().filter(folder -> !metadata.children(folder).isEmpty()).findFirst();
+    }
+
+    /** Returns whether a topic or a schema has ledgers. The node of a partition that was never loaded is empty. */
+    static boolean listsLedgers(Metadata metadata) {
+        for (String folder : List.of("/managed-ledgers", "/schemas")) {
+            for (String path : metadata.descendants(folder)) {
+                if (await(metadata.read(path)).filter(node -> node.getValue().length > 0).isPresent()) {
+                    return true;
+                }
+            }
+        }
+        return false;
     }
 
     /** Keeps brokers without the jar from starting, and BookKeeper's tools too. */

@@ -43,7 +43,7 @@ public final class LostClusterTest {
         store = Fixtures.newStore();
         oldBroker = startBroker(conf(lost), store);
         payroll = write(oldBroker, "payroll");
-        put("/managed-ledgers/public/default/persistent/payroll", "");
+        put("/managed-ledgers/public/default/persistent/payroll", "its ledgers");
     }
 
     @AfterMethod
@@ -103,6 +103,15 @@ public final class LostClusterTest {
         raiseIdsAsAdvised(fresh, () -> step(conf(fresh), store, REPLACE));
         step(conf(fresh), store, REPLACE);
         startBroker(conf(fresh), store).close();
+    }
+
+    public void aClaimOfTheLastReleaseNeedsNoLedgerWhileNoTopicWasLoaded() throws Exception {
+        oldBroker.deleteLedger(payroll);
+        put("/managed-ledgers/public/default/persistent/payroll", "");
+        put(Claim.PATH, String.join("\n", claimLines().subList(0, 4)) + "\n");
+        try (BookKeeper upgraded = startBroker(conf(lost), store)) {
+            assertEquals(read(upgraded, write(upgraded, "orders")), "orders");
+        }
     }
 
     public void aClaimOfTheLastReleaseIsContinuedButNotAfterAnEdit() throws Exception {

@@ -127,6 +127,18 @@ public final class MoveTest {
         assertRefused("MetaStoreException", this::startStockBroker);
     }
 
+    public void aRepetitionCompletesAnInterruptedLastStep() throws Exception {
+        begin();
+        step("switch");
+        StoredClaim.find(new Metadata(store)).orElseThrow().update(claim -> claim.withPhase(Claim.Phase.COMPLETE)).get();
+        step("finish-move");
+        assertRefused("MetaStoreException", this::startStockBroker);
+
+        // With this setting, the lock would not stop a broker that loses its jar.
+        conf.setBookkeeperMetadataServiceUri("metadata-store:memory:other");
+        assertRefused("remove bookkeeperMetadataServiceUri", this::startBroker);
+    }
+
     public void aBrokerWithoutTheJarCannotLoadATopicThatHasReachedInkfast() throws Exception {
         begin();
         step("switch");

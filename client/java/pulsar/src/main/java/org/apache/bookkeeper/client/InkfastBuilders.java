@@ -207,10 +207,12 @@ final class InkfastBuilders {
         }
     }
 
-    /** Passes on an option that the oldest supported release of BookKeeper lacks, and that its callers so never set. */
+    /** Passes on an option that older releases of BookKeeper's builders lack. These work without it. */
     private static <T> void callLaterMethod(Class<T> type, T builder, String name, Class<?> parameter, Object argument) {
         try {
             type.getMethod(name, parameter).invoke(builder, argument);
+        } catch (NoSuchMethodException absent) {
+            // BookKeeper 4.17.3 takes `keepUpdateMetadata` only as an argument of `asyncOpenLedger`.
         } catch (ReflectiveOperationException error) {
             throw new IllegalStateException("this release of BookKeeper's client is not supported", error);
         }
