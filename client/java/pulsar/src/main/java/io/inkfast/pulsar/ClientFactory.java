@@ -67,8 +67,8 @@ final class ClientFactory implements BookKeeperClientFactory {
             Claim claim = stored.initial();
             Settings.checkPermissions(client, claim.namespace());
             // A claim of release 0.1.8 has no checksum. But if it names a new cluster, that has none of Pulsar's ledgers.
-            if (claim.reservedEnd() == Claim.UNKNOWN && !OwnLedgers.existIn(client, claim)
-                    && StoredClaim.listsLedgers(metadata)) {
+            if (claim.reservedEnd() == Claim.UNKNOWN && StoredClaim.listsLedgers(metadata)
+                    && !OwnLedgers.existIn(client, claim)) {
                 throw Claim.edited();
             }
 

@@ -71,14 +71,13 @@ public final class StoredClaim {
 
     /** Returns whether a topic or a schema has ledgers. The node of a partition that was never loaded is empty. */
     static boolean listsLedgers(Metadata metadata) {
-        for (String folder : List.of("/managed-ledgers", "/schemas")) {
-            for (String path : metadata.descendants(folder)) {
-                if (await(metadata.read(path)).filter(node -> node.getValue().length > 0).isPresent()) {
-                    return true;
-                }
-            }
-        }
-        return false;
+        return hasData(metadata, "/managed-ledgers") || hasData(metadata, "/schemas");
+    }
+
+    /** Returns whether a node or any below it has data. It stops at the first, because there may be millions. */
+    private static boolean hasData(Metadata metadata, String path) {
+        boolean isEmpty = await(metadata.read(path)).filter(node -> node.getValue().length > 0).isEmpty();
+        return !isEmpty || metadata.children(path).stream().anyMatch(child -> hasData(metadata, path + "/" + child));
     }
 
     /** Keeps brokers without the jar from starting, and BookKeeper's tools too. */

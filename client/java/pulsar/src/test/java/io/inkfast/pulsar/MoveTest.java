@@ -21,6 +21,7 @@ import org.apache.bookkeeper.client.BKException.Code;
 import org.apache.bookkeeper.client.BookKeeper;
 import org.apache.bookkeeper.client.BookKeeper.DigestType;
 import org.apache.bookkeeper.client.BookKeeperAdmin;
+import org.apache.bookkeeper.client.InkfastBookKeeper;
 import org.apache.bookkeeper.client.LedgerChecker;
 import org.apache.bookkeeper.client.LedgerFragment;
 import org.apache.bookkeeper.client.LedgerHandle;
@@ -125,6 +126,17 @@ public final class MoveTest {
         assertTrue(write(broker, "complete") > switched);
         assertFailsWith(MISSING, () -> read(broker, prepared));
         assertRefused("MetaStoreException", this::startStockBroker);
+    }
+
+    public void anOldLedgerIsRecoveredAlsoForAHandleThatFollowsItsReplicas() throws Exception {
+        LedgerHandle abandoned = stock.createLedger(1, 1, DigestType.CRC32C, PASSWORD);
+        abandoned.addEntry(new byte[1]);
+        begin();
+        var opened = new CompletableFuture<LedgerHandle>();
+        ((InkfastBookKeeper) startBroker()).asyncOpenLedger(
+                abandoned.getId(), DigestType.CRC32C, PASSWORD, (code, handle, context) -> opened.complete(handle), null, true);
+        assertTrue(opened.get().isClosed());
+        assertEquals(opened.get().readLastEntry().getEntryId(), 0);
     }
 
     public void aRepetitionCompletesAnInterruptedLastStep() throws Exception {

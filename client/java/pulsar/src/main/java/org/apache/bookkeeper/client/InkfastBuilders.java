@@ -175,11 +175,17 @@ final class InkfastBuilders {
 
         /** Opens the ledger with BookKeeper's real client. */
         CompletableFuture<LedgerHandle> executeIn(BookKeeper real) {
-            OpenBuilder builder =
-                    real.newOpenLedgerOp().withLedgerId(id).withRecovery(recovers).withPassword(password).withDigestType(digest);
-            if (updatesMetadata) {
-                callLaterMethod(OpenBuilder.class, builder, "withKeepUpdateMetadata", boolean.class, true);
+            CompletableFuture<LedgerHandle> opened = openIn(real, recovers);
+            if (!recovers || !updatesMetadata) {
+                return opened;
             }
+            // In every release of BookKeeper, a handle that was opened without recovery follows replicas that move.
+            return opened.thenCompose(LedgerHandle::closeAsync).thenCompose(closed -> openIn(real, false));
+        }
+
+        private CompletableFuture<LedgerHandle> openIn(BookKeeper real, boolean recovery) {
+            OpenBuilder builder =
+                    real.newOpenLedgerOp().withLedgerId(id).withRecovery(recovery).withPassword(password).withDigestType(digest);
             if (orderingKey != null) {
                 callLaterMethod(OpenBuilder.class, builder, "withOrderingKey", Object.class, orderingKey);
             }
@@ -207,12 +213,10 @@ final class InkfastBuilders {
         }
     }
 
-    /** Passes on an option that older releases of BookKeeper's builders lack. These work without it. */
+    /** Passes on an option that the oldest supported release of BookKeeper lacks, and that its callers so never set. */
     private static <T> void callLaterMethod(Class<T> type, T builder, String name, Class<?> parameter, Object argument) {
         try {
             type.getMethod(name, parameter).invoke(builder, argument);
-        } catch (NoSuchMethodException absent) {
-            // BookKeeper 4.17.3 takes `keepUpdateMetadata` only as an argument of `asyncOpenLedger`.
         } catch (ReflectiveOperationException error) {
             throw new IllegalStateException("this release of BookKeeper's client is not supported", error);
         }
