@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use inkfast_catalog::deletions::DeletedLedger;
+use inkfast_metastore::Version;
 use inkfast_protocol::{LedgerId, LedgerIdentity, Refusal};
 use tokio::time::timeout;
 
@@ -30,15 +31,21 @@ impl Collector {
         ledgers: &[LedgerId],
     ) -> Result<BTreeSet<LedgerId>, Failure> {
         let mut recorded = BTreeSet::new();
+        let mut latest_version = None;
         let mut due = Vec::new();
         for batch in ledgers.chunks(BATCH_LEDGERS) {
             let deleted = self.bookie.catalog.deletions_among(batch).await?;
             recorded.extend(deleted.iter().map(|deleted| deleted.ledger));
+            latest_version =
+                latest_version.max(deleted.iter().map(|deleted| deleted.version).max());
             due.extend(self.due(deleted).await);
         }
 
-        // One wait covers all batches, so a mirror that hangs costs only one timeout.
-        self.wait_for_mirror(&due).await;
+        // One wait covers all batches, so a mirror that hangs costs only one timeout. It also covers the ledgers whose
+        // tombstones must wait, which a search of the mirror will find.
+        if let Some(version) = latest_version {
+            self.wait_for_mirror(version).await;
+        }
         for batch in due.chunks(BATCH_LEDGERS) {
             let confirmed = self.bookie.catalog.confirm_deletions(batch).await?;
             self.bookie.history.verify().await?;
@@ -47,13 +54,12 @@ impl Collector {
         Ok(recorded)
     }
 
-    /// Waits until the mirror of the catalog has these deletions, because a tombstone alone does not tell a restore
+    /// Waits until the mirror of the catalog has a deletion, because a tombstone alone does not tell a restore
     /// whether a log was trimmed or deleted. A mirror that fails ends the wait, and the timeout ends the wait for one
     /// that hangs, so that a full disk is still freed.
-    async fn wait_for_mirror(&self, deleted: &[DeletedLedger]) {
-        if let Some(needed) = deleted.iter().map(|deleted| deleted.version.get()).max() {
-            let _ = timeout(MIRROR_TIMEOUT, self.bookie.directories.until_mirrored(needed)).await;
-        }
+    async fn wait_for_mirror(&self, version: Version) {
+        let _ =
+            timeout(MIRROR_TIMEOUT, self.bookie.directories.until_mirrored(version.get())).await;
     }
 
     /// Returns the deletions that this bookie has not carried out: it has live records of the

@@ -4,7 +4,6 @@
 //! nothing of it. But its writer may still send entries, which only a tombstone refuses.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
 use inkfast_protocol::{BookieId, LedgerId, Refusal};
@@ -30,7 +29,9 @@ pub(super) async fn find(bookie: BookieId, directories: LedgerDirectories) -> Ve
         }
         match mirrored_deletions(bookie, &directories).await {
             Ok(deleted) => break deleted,
-            Err(error) => tracing::warn!(%error, "cannot read the mirror's deletions, retrying"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read .mirror, retrying; if that lasts, stop the bookie and delete that file")
+            }
         }
         backoff.wait().await;
     };
@@ -50,14 +51,15 @@ pub(super) async fn find(bookie: BookieId, directories: LedgerDirectories) -> Ve
     absent
 }
 
+/// Reads the mirrors of all directories, because the current one may be in any.
 async fn mirrored_deletions(
     bookie: BookieId,
     directories: &LedgerDirectories,
-) -> io::Result<BTreeSet<LedgerId>> {
+) -> Result<BTreeSet<LedgerId>, String> {
     let mut deleted = BTreeSet::new();
     for directory in directories.open_directories() {
-        let read = directory.on_disk(move |disk| mirror_file::deletions_of(&*disk, bookie));
-        deleted.extend(read.await?);
+        let read = directory.on_disk(move |disk| mirror_file::deletions_of(&*disk, bookie)).await;
+        deleted.extend(read.map_err(|error| format!("{}: {error}", directory.path().display()))?);
     }
     Ok(deleted)
 }
