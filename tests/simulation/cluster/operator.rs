@@ -88,6 +88,10 @@ impl Cluster {
         self.nodes[bookie].rollback_declared_at = Some(self.nodes[bookie].starts);
     }
 
+    pub(crate) fn is_rollback_declared(&self, bookie: usize) -> bool {
+        self.nodes[bookie].rollback_declared_at.is_some()
+    }
+
     /// Gives a bookie a rack and a group, from its next start on.
     pub(crate) fn label(&mut self, bookie: usize, rack: Option<&'static str>, group: Option<&str>) {
         self.nodes[bookie].labels = (rack, group.map(|name| name.parse().unwrap()));

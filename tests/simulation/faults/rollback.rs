@@ -11,11 +11,14 @@ use crate::cluster::{Cluster, DISK_BYTES, Shape};
 pub(crate) struct Rollback {
     bookie: usize,
     copies: Vec<MemoryDisk>,
+    /// Whether a rollback was declared when the copies were made. The mark of `bookie prepare` is a file, so a
+    /// backup has it too.
+    is_declared: bool,
 }
 
 impl Rollback {
     pub(crate) fn new(shape: &Shape) -> Self {
-        Self { bookie: shape.unlucky_bookie(), copies: Vec::new() }
+        Self { bookie: shape.unlucky_bookie(), copies: Vec::new(), is_declared: false }
     }
 
     /// Copies the disks as they are, also while the bookie runs.
@@ -36,6 +39,7 @@ impl Fault for Rollback {
         cluster.kill(self.bookie, None);
         self.copy_disks(cluster);
         cluster.start(self.bookie);
+        self.is_declared = cluster.is_rollback_declared(self.bookie);
     }
 
     fn end(&mut self, cluster: &mut Cluster) {
@@ -48,6 +52,9 @@ impl Fault for Rollback {
             let copy = if is_lost { MemoryDisk::new() } else { copy };
             copy.set_capacity_bytes(Some(DISK_BYTES));
             cluster.replace_disk(self.bookie, dir, copy);
+        }
+        if self.is_declared && !is_lost {
+            cluster.declare_rollback(self.bookie);
         }
         cluster.start(self.bookie);
     }
