@@ -24,6 +24,8 @@ pub(crate) struct MemoryBudget {
     pub(crate) recent_bytes: usize,
     /// For pages of the index.
     pub(crate) index_bytes: usize,
+    /// For the outlines of runs that short reads have used.
+    pub(crate) outline_bytes: usize,
 }
 
 impl MemoryBudget {
@@ -37,6 +39,7 @@ impl MemoryBudget {
             in_flight_bytes: (bytes / 4).min(Self::IN_FLIGHT_BYTES_MAX),
             recent_bytes: bytes / 8,
             index_bytes: bytes / 4,
+            outline_bytes: bytes / 32,
         }
     }
 }
@@ -48,6 +51,7 @@ impl MemoryBudget {
         in_flight_bytes: Self::IN_FLIGHT_BYTES_MAX,
         recent_bytes: 64 << 10,
         index_bytes: 16 << 10,
+        outline_bytes: 1 << 10,
     };
 }
 
@@ -58,9 +62,9 @@ mod tests {
     #[test]
     fn stores_take_at_most_three_quarters_together() {
         for (bytes, stores) in [(MIN_BYTES, 1), (DEFAULT_BYTES, 3), (1 << 40, 2)] {
-            let MemoryBudget { in_flight_bytes, recent_bytes, index_bytes } =
+            let MemoryBudget { in_flight_bytes, recent_bytes, index_bytes, outline_bytes } =
                 MemoryBudget::share(bytes, stores);
-            let all = (in_flight_bytes + recent_bytes + index_bytes) * stores;
+            let all = (in_flight_bytes + recent_bytes + index_bytes + outline_bytes) * stores;
             assert!(all as u64 <= bytes * 3 / 4, "{stores} stores share {bytes} bytes");
             assert!(in_flight_bytes <= MemoryBudget::IN_FLIGHT_BYTES_MAX);
         }

@@ -40,6 +40,7 @@ use inventory::Prefixes;
 use ledgers::SharedLedgers;
 use limbo::Limbo;
 use maintenance::scrub::CorruptJournalFiles;
+use outlines::Outlines;
 use share_size::FIRST_SHARE_BYTES;
 use supervisor::Supervisor;
 
@@ -66,6 +67,7 @@ mod locate;
 mod located;
 mod locations;
 pub(crate) mod maintenance;
+mod outlines;
 mod pending_write;
 mod progress;
 mod read;
@@ -103,6 +105,7 @@ pub(crate) struct Store {
     budget_bytes: usize,
     share_bytes: Arc<AtomicUsize>,
     reader: Reader,
+    outlines: Arc<Outlines>,
     /// None while the store is being reopened.
     contents: watch::Receiver<Option<Contents>>,
     queries: Arc<Semaphore>,
@@ -203,6 +206,7 @@ impl Store {
             budget_bytes: memory.in_flight_bytes,
             share_bytes,
             reader,
+            outlines: Arc::new(Outlines::new(memory.outline_bytes)),
             contents,
             executor,
             read_only,

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{io, iter};
 
 use bytes::{BufMut, BytesMut};
@@ -123,6 +124,8 @@ impl Reader {
                     self.await_begun(&mut [&mut attempt]).await;
                 } else if attempt.payloads.is_empty() {
                     attempt.payloads = self.read_admitted(unread, headroom).await;
+                } else {
+                    self.throttle.on_accesses(Duration::ZERO);
                 }
                 payloads.extend(attempt.payloads);
             }

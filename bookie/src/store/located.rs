@@ -2,6 +2,8 @@
 //!
 //! A *run* is one or more consecutive entries in one record. A `LocatedRun` is the part of it that a read needs.
 
+use std::ops::Range;
+
 use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Refusal, Stripes};
 
 use super::ledgers::Ledger;
@@ -42,6 +44,11 @@ impl LocatedRun {
         let first = self.first.get();
         let step = self.step;
         (0..u64::from(self.count)).map(move |index| EntryId::new(first + index * step))
+    }
+
+    /// Returns the ids, unless there are gaps between them.
+    pub(super) fn consecutive_ids(&self) -> Option<Range<EntryId>> {
+        (self.step <= 1).then(|| self.first..EntryId::new(self.first.get() + u64::from(self.count)))
     }
 
     /// Returns the most memory that reading the entries takes.

@@ -171,12 +171,17 @@ impl Store {
             }
         }
 
+        self.count_read(&parts);
+        parts
+    }
+
+    /// Adds the entries that a read returns to the metrics.
+    pub(super) fn count_read(&self, parts: &[ReadPart]) {
         let sizes = parts.iter().filter_map(|part| {
             let bytes = part.bytes.as_ref().ok()?;
             Some((part.count, bytes.len()))
         });
         self.metrics.count_read(sizes);
-        parts
     }
 
     /// Retries the entries of a record whose read has failed with `error`, one by one, in case compaction has moved

@@ -1,24 +1,30 @@
 //! Short reads, in batches: the caller's task locates them and reads what is in memory, and one thread waits for all that need the disk.
 //!
-//! A short read returns only entries that it has found, so nothing here says why an entry is missing.
+//! A short read returns only entries that it has found, so nothing here says why an entry is missing. If it wants
+//! few entries of a run, it reads only an excerpt, with the help of the run's [outline](super::outlines).
 
+use std::ops::Range;
+
+use bytes::BytesMut;
 use inkfast_protocol::messages::ShortRead;
-use inkfast_protocol::{EntryId, LedgerId, Refusal, Stripes};
+use inkfast_protocol::{EntryId, LedgerId, Refusal, RunExcerpt, Stripes};
 use tokio::time::Instant;
 
 use super::ledgers::Ledgers;
 use super::located::{LocatedRun, RangeSearch, ShortLookup};
+use super::outlines::wants_excerpts;
 use super::read::{ReadOptions, ReadPart, records_of};
 use super::{Contents, Store};
 use crate::index::{Index, StoredLedger};
-use crate::journal::{Attempt, RecordLocation};
+use crate::journal::{Attempt, ReadError};
 
 /// A short read whose records are being read.
 pub(crate) struct PendingRead {
     ledger: LedgerId,
     pub(crate) options: ReadOptions,
     runs: Vec<LocatedRun>,
-    records: Vec<RecordLocation>,
+    /// If there are any, the attempt reads only these parts of the records, one for each run.
+    excerpts: Vec<RunExcerpt>,
     attempt: Attempt,
     began: Instant,
 }
@@ -106,10 +112,22 @@ impl Store {
         let began = Instant::now();
         let is_filtered = request.stripes != Stripes::ALL;
         let options = ReadOptions { is_urgent: false, keeps_runs: true, is_filtered };
+        let ledger = request.ledger.id;
+        let mut excerpts = Vec::new();
+        if wants_excerpts(&runs) {
+            let known = runs.iter().map(|run| self.outlines.excerpt(ledger, run));
+            excerpts = known.collect::<Option<_>>().unwrap_or_default();
+        }
+
         let records = records_of(&runs);
-        // Whoever reads few entries is likely to read them or their neighbours again, so no access bypasses the cache.
-        let attempt = self.reader.try_read(&records, options.headroom(), u32::MAX);
-        PendingRead { ledger: request.ledger.id, options, runs, records, attempt, began }
+        let attempt = if excerpts.is_empty() {
+            // Whoever reads few entries is likely to read them or their neighbours again, so no access bypasses the cache.
+            self.reader.try_read(&records, options.headroom(), u32::MAX)
+        } else {
+            let needed_bytes = excerpts.iter().map(RunExcerpt::needed_bytes);
+            self.reader.try_read_unverified(records.into_iter().zip(needed_bytes))
+        };
+        PendingRead { ledger, options, runs, excerpts, attempt, began }
     }
 
     /// Waits with one thread for the records that the system is fetching for some reads.
@@ -123,19 +141,69 @@ impl Store {
         if read.attempt.begun_count() > 0 {
             Box::pin(self.reader.await_begun(&mut [&mut read.attempt])).await;
         }
-        let mut payloads = read.attempt.payloads;
-        let unread = read.records.split_off(payloads.len());
-        if !unread.is_empty() {
-            payloads.extend(Box::pin(self.reader.read_many(unread, read.options.headroom())).await);
+        let PendingRead { ledger, options, runs, excerpts, attempt, began } = read;
+        let headroom = options.headroom();
+        let mut payloads = attempt.payloads;
+        let mut parts = None;
+        if !excerpts.is_empty() {
+            parts = encode_excerpts(&runs, &excerpts, &payloads, headroom);
+            // If that has failed, the whole records show whether they are corrupt.
+            payloads.clear();
         }
-        self.metrics.read_seconds.record(read.began.elapsed());
-        self.to_parts(read.ledger, &read.runs, payloads, read.options).await
+        if parts.is_none() && payloads.len() < runs.len() {
+            let unread = records_of(&runs[payloads.len()..]);
+            payloads.extend(Box::pin(self.reader.read_many(unread, headroom)).await);
+        }
+        if parts.is_none() && wants_excerpts(&runs) {
+            parts = self.outline(ledger, &runs, &payloads, headroom);
+        }
+
+        self.metrics.read_seconds.record(began.elapsed());
+        let Some(parts) = parts else {
+            return self.to_parts(ledger, &runs, payloads, options).await;
+        };
+        self.count_read(&parts);
+        parts
     }
+
+    /// Keeps the outlines of whole records, and returns the entries that are wanted of them, or `None` after a failure.
+    fn outline(
+        &self,
+        ledger: LedgerId,
+        runs: &[LocatedRun],
+        payloads: &[Result<BytesMut, ReadError>],
+        headroom: usize,
+    ) -> Option<Vec<ReadPart>> {
+        let mut parts = Vec::with_capacity(runs.len());
+        for (run, payload) in runs.iter().zip(payloads) {
+            let payload = &payload.as_ref().ok()?[headroom..];
+            let excerpt = self.outlines.add(ledger, run, payload)?;
+            let Range { start, end } = excerpt.needed_bytes();
+            let bytes = excerpt.encode(&payload[start.into()..end.into()], headroom)?;
+            parts.push(ReadPart { count: run.count, bytes: Ok(bytes) });
+        }
+        Some(parts)
+    }
+}
+
+/// Returns the entries of some excerpts, or `None` if the needed bytes of any were not read or are not intact.
+fn encode_excerpts(
+    runs: &[LocatedRun],
+    excerpts: &[RunExcerpt],
+    needed_bytes: &[Result<BytesMut, ReadError>],
+    headroom: usize,
+) -> Option<Vec<ReadPart>> {
+    let mut parts = Vec::with_capacity(runs.len());
+    for (index, (run, excerpt)) in runs.iter().zip(excerpts).enumerate() {
+        let bytes = excerpt.encode(needed_bytes.get(index)?.as_ref().ok()?, headroom)?;
+        parts.push(ReadPart { count: run.count, bytes: Ok(bytes) });
+    }
+    Some(parts)
 }
 
 impl PendingRead {
     pub(crate) const fn awaited(&self) -> Awaited {
-        match (self.records.len() - self.attempt.payloads.len(), self.attempt.begun_count()) {
+        match (self.runs.len() - self.attempt.payloads.len(), self.attempt.begun_count()) {
             (0, _) => Awaited::Nothing,
             (unread, begun) if unread == begun => Awaited::Fetch,
             _ => Awaited::Admission,

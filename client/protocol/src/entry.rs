@@ -27,7 +27,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{EntryId, LedgerId};
 
 pub use batch::EntryBatch;
-pub use run::{Run, RunBuilder, RunPart, RunSlice};
+pub use run::{Run, RunBuilder, RunExcerpt, RunOutline, RunPart, RunSlice};
 
 mod batch;
 mod run;

@@ -165,7 +165,7 @@
 
 pub use entry::{
     ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader,
-    PAYLOAD_BYTES_MAX, Run, RunBuilder, RunPart, RunSlice,
+    PAYLOAD_BYTES_MAX, Run, RunBuilder, RunExcerpt, RunOutline, RunPart, RunSlice,
 };
 pub use identity::LedgerIdentity;
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};

@@ -12,7 +12,7 @@
 //! 2. The bookie takes the requests that arrive together as a batch (`service/short_reads.rs`). One lookup in memory
 //!    checks the ledger of each, and locates its entries (`store/short_reads.rs`).
 //! 3. It reads what is in memory on the same thread, and responds. One other thread waits for all that the disk must
-//!    fetch (`journal/reader/resident.rs`).
+//!    fetch (`journal/reader/resident.rs`). Of a run that was read before, it needs only a part (`store/outlines.rs`).
 //! 4. The stream's task verifies the entries, and wakes the caller.
 //!
 //! If the entries are many, or a bookie declines or is late, a range read begins instead:

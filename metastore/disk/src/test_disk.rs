@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{BLOCK_BYTES, Disk, DiskFile, Space, read_uncached};
+use super::{BLOCK_BYTES, Disk, DiskFile, Residency, Space, read_uncached};
 
 mod contents;
 #[cfg(test)]
@@ -65,6 +65,8 @@ struct State {
     rename_fails: bool,
     /// The error of all calls that use names.
     names_errno: Option<i32>,
+    /// The outcome of reads that must not wait; `None` if the disk has no such reads.
+    residency: Option<Residency>,
     /// How many changes are left until the power is lost; `None` if it stays on.
     power: Option<u64>,
     data_syncs: u64,
@@ -193,6 +195,11 @@ impl MemoryDisk {
         self.state().named(name).stale = Some(bytes);
     }
 
+    /// Sets what [`DiskFile::try_read_at`] finds from now on.
+    pub fn set_residency(&self, residency: Residency) {
+        self.state().residency = Some(residency);
+    }
+
     /// Starts or stops failing all reads of a file. Panics if there is no such file.
     pub fn fail_reads(&self, name: &str, fail: bool) {
         self.state().named(name).reads_fail = fail;
@@ -308,6 +315,14 @@ impl DiskFile for MemoryFile {
         state.check_power()?;
         state.reads += 1;
         state.contents(self.id).read(index(offset), buffer)
+    }
+
+    fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> Residency {
+        let residency = self.disk.state().residency.unwrap_or(Residency::Unknown);
+        if residency == Residency::Read && self.read_at(offset, buffer).is_err() {
+            return Residency::Unknown;
+        }
+        residency
     }
 
     fn read_blocks(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {

@@ -9,14 +9,14 @@ use super::*;
 use crate::store::maintenance::compaction::FreeSpace;
 
 /// Returns an entry that can be packed with its neighbours.
-fn small(ledger: u64, id: u64) -> Entry {
+pub(super) fn small(ledger: u64, id: u64) -> Entry {
     let (last_add_confirmed, length) = (None, (id + 1) * 100);
     let header = EntryHeader { last_add_confirmed, length, ..*entry(ledger, id, "").header() };
     Entry::encode(header, format!("{id:100}").as_bytes())
 }
 
 impl World {
-    async fn add_run(&self, source: &Arc<AddSource>, ledger: u64, ids: Range<u64>) {
+    pub(super) async fn add_run(&self, source: &Arc<AddSource>, ledger: u64, ids: Range<u64>) {
         let mut builder = RunBuilder::default();
         ids.clone().for_each(|id| builder.push_entry(small(ledger, id), |_| panic!("too long")));
         let (outcomes, received) = mpsc::unbounded_channel();

@@ -1,8 +1,10 @@
 //! Short reads, from memory and from cached rows of the index.
 
-use inkfast_protocol::Stripes;
+use inkfast_disk::Residency;
 use inkfast_protocol::messages::ShortRead;
+use inkfast_protocol::{Run, Stripes};
 
+use super::runs::small;
 use super::*;
 use crate::store::maintenance::compaction::FreeSpace;
 
@@ -23,6 +25,25 @@ impl World {
         }
         let ShortLookup::Found(runs) = lookup else { return None };
         Some(runs.into_iter().map(|run| run.location.unwrap().record).collect())
+    }
+
+    /// Returns the entries of a short read of ledger 7.
+    async fn read_short(&self, ids: Range<u64>) -> Result<Vec<Entry>, Refusal> {
+        let request = request(7, ids);
+        self.store.cache_rows(vec![request]).await.unwrap();
+        let ShortLookup::Found(runs) = self.store.locate_short([request].into_iter()).remove(0)
+        else {
+            panic!("the store has declined")
+        };
+        let read = self.store.begin_short(&request, runs);
+        let headroom = read.options.headroom();
+        let mut entries = Vec::new();
+        for part in self.store.finish_short(read).await {
+            let run = Run::decode(part.bytes?.freeze().slice(headroom..)).unwrap();
+            assert_eq!(run.count(), part.count);
+            entries.extend(run.entries());
+        }
+        Ok(entries)
     }
 
     /// The second checkpoint removes the ledgers from the memory of the store's task.
@@ -74,5 +95,36 @@ async fn cached_rows_follow_compaction_removal_and_deletion() {
         assert_eq!(world.locate_short(request(7, 0..1)).await, None);
         assert_eq!(world.locate_short(request(8, 0..1)).await, None);
         world.leave_only_the_index().await;
+    }
+}
+
+#[tokio::test]
+async fn a_second_short_read_of_a_run_needs_only_its_own_part_and_verifies_that() {
+    for residency in [Residency::Read, Residency::Fetching, Residency::Unknown] {
+        let mut world = World::new().await;
+        for first in (0..1000).step_by(100) {
+            world.add_run(&writer(1), 7, first..first + 100).await;
+        }
+        // The first round reads the latest batches from memory. There are more runs than outlines fit.
+        for _ in 0..2 {
+            for first in (0..990).step_by(33) {
+                for ids in [first..first + 1, first..first + 10] {
+                    let expected = ids.clone().map(|id| small(7, id)).collect();
+                    assert_eq!(world.read_short(ids).await, Ok(expected));
+                }
+            }
+            world.store.checkpoint().await.unwrap();
+            world = world.crash().await;
+            world.disk.set_residency(residency);
+        }
+
+        assert_eq!(world.read_short(50..51).await, Ok(vec![small(7, 50)]));
+        let location = world.location(7, 90).await;
+        world.disk.flip_bit(&location.file.to_string(), location.offset as usize + 9300, 3);
+        if residency != Residency::Unknown {
+            assert_eq!(world.read_short(5..6).await, Ok(vec![small(7, 5)]));
+        }
+        assert!(matches!(world.read_short(90..91).await, Err(Refusal::Corrupt(_))));
+        assert_eq!(world.store.corrupt_entries().entries.len(), 100);
     }
 }

@@ -15,9 +15,11 @@ use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, VERSION};
 use crate::{EntryId, LedgerId, Stripes};
 
 pub use builder::RunBuilder;
+pub use outline::{RunExcerpt, RunOutline};
 pub use slice::RunSlice;
 
 mod builder;
+mod outline;
 mod slice;
 
 const RUN_VERSION: u8 = 2;

@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -109,6 +111,36 @@ proptest! {
     }
 
     #[test]
+    fn an_excerpt_has_the_same_entries_unless_its_bytes_have_changed(
+        sizes in prop::collection::vec(prop_oneof![0_usize..9, 1020_usize..1024, 0_usize..4097], 2..40),
+        ends: [Index; 2],
+        at: Index,
+    ) {
+        let entries = entries(&sizes);
+        let run = pack_all(&entries).remove(0);
+        let mut ends = ends.map(|it| it.index(run.count().into()));
+        ends.sort_unstable();
+        let wanted = &entries[ends[0]..=ends[1]];
+        let ids = entries[ends[0]].id()..entries[ends[1]].id().next();
+
+        let outline = RunOutline::of(run.bytes()).unwrap();
+        let excerpt = outline.excerpt(run.ledger(), ids.clone()).unwrap();
+        let Range { start, end } = excerpt.needed_bytes();
+        let mut needed = run.bytes()[start.into()..end.into()].to_vec();
+        let encoded = excerpt.encode(&needed, 7).unwrap().freeze().slice(7..);
+        prop_assert_eq!(Run::decode(encoded).unwrap(), pack_all(wanted).remove(0));
+
+        *at.get_mut(&mut needed) ^= 1;
+        prop_assert_eq!(excerpt.encode(&needed, 7), None);
+        let mut changed = run.bytes().to_vec();
+        *at.get_mut(&mut changed) ^= 1;
+        prop_assert!(RunOutline::of(&changed).is_none());
+        prop_assert!(outline.excerpt(LedgerId::MAX, ids.clone()).is_none());
+        prop_assert!(outline.excerpt(run.ledger(), EntryId::new(9)..ids.end).is_none());
+        prop_assert!(outline.excerpt(run.ledger(), ids.start..run.last().next().next()).is_none());
+    }
+
+    #[test]
     fn a_changed_run_is_rejected_or_consistent(at: Index, byte: u8, cut: Index) {
         let run = pack_all(&entries(&[3, 0, 1, 7])).remove(0);
         prop_assert!(Run::decode(run.bytes().slice(..cut.index(run.bytes().len()))).is_err());
@@ -117,7 +149,10 @@ proptest! {
         prop_assert!(changed == run.bytes()[..] || Run::decode(changed.clone().into()).is_err());
         // A faulty client computes a valid checksum.
         set_checksum(&mut changed);
-        if let Ok(run) = Run::decode(changed.into()) {
+        let is_outlined = RunOutline::of(&changed).is_some();
+        let decoded = Run::decode(changed.into());
+        prop_assert_eq!(is_outlined, decoded.as_ref().is_ok_and(|run| run.count() > 1));
+        if let Ok(run) = decoded {
             prop_assert!(run.entries().map(|entry| entry.id()).eq(run.ids()));
         }
     }
