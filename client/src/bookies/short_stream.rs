@@ -90,6 +90,10 @@ async fn run(
         tokio::select! {
             biased;
             first = requests.recv(), if outstanding.has_room() => {
+                // A caller wakes this task ahead of all others. Among concurrent reads, each would so get a packet.
+                if outstanding.count > 0 && requests.is_empty() {
+                    let_others_run().await;
+                }
                 used_at = Instant::now();
                 let mut frames = outstanding.take_requests(first?, requests, used_at);
                 // A bookie reads so few requests at once, so they always fit into the stream's window.

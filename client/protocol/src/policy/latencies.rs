@@ -39,6 +39,10 @@ impl Latencies {
 
     /// Returns those of some bookies that are much slower than the fastest one. The slowest comes last.
     pub fn slow(&self, bookies: &[BookieId], now: Duration) -> Vec<BookieId> {
+        // Each short read asks, and usually no latency is high enough to need its fading calculated.
+        if self.0.values().all(|peak| peak.latency <= SLOW_MARGIN) {
+            return Vec::new();
+        }
         let latency = |bookie: &BookieId| self.of(*bookie, now);
         let Some(fastest) = bookies.iter().map(latency).min() else { return Vec::new() };
         let limit = fastest * SLOW_FACTOR + SLOW_MARGIN;

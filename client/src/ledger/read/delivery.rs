@@ -163,7 +163,13 @@ fn groups(batch: Vec<RunSlice>) -> impl Iterator<Item = Vec<RunSlice>> {
 
 /// Returns each entry separately.
 pub(super) fn unpack(groups: Items<Vec<RunSlice>>) -> Items<Entry> {
-    groups.split(|runs| Vec::from_iter(runs.iter().flat_map(RunSlice::entries)))
+    groups.split(|runs| {
+        let mut entries = Vec::with_capacity(runs.iter().map(RunSlice::count).sum());
+        for run in &runs {
+            entries.extend(run.entries());
+        }
+        entries
+    })
 }
 
 /// Spawns one run of `read`, after a delay if it is a retry.
