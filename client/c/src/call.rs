@@ -37,6 +37,8 @@ struct State {
     result: Option<CallResult>,
     /// The queues to notify, each with the call's handle.
     queues: Vec<(Arc<Queue>, u64)>,
+    /// Whether a thread has waited for the result. Otherwise a notification would only cost a system call.
+    is_awaited: bool,
 }
 
 impl Object for Call {
@@ -86,9 +88,12 @@ impl Call {
         let mut state = lock(&self.state);
         state.result.get_or_insert(result);
         let queues = std::mem::take(&mut state.queues);
+        let is_awaited = std::mem::take(&mut state.is_awaited);
         drop(state);
 
-        self.finished.notify_all();
+        if is_awaited {
+            self.finished.notify_all();
+        }
         for (queue, handle) in queues {
             queue.push(handle);
         }
@@ -105,9 +110,9 @@ impl Call {
     /// Waits for the result, and returns `OK` or the error's code. Returns `PENDING` after the timeout. A negative
     /// timeout waits forever.
     pub(crate) fn wait(&self, timeout_ms: i64) -> i32 {
-        let state = wait_while(&self.finished, lock(&self.state), timeout_ms, |state| {
-            state.result.is_none()
-        });
+        let mut state = lock(&self.state);
+        state.is_awaited |= state.result.is_none() && timeout_ms != 0;
+        let state = wait_while(&self.finished, state, timeout_ms, |state| state.result.is_none());
         match &state.result {
             None => PENDING,
             Some(Ok(_)) => OK,

@@ -180,9 +180,8 @@ pub(crate) fn read(ledger: u64, options: u64) -> Started {
 /// Starts a call that reads the entries from `from` up to the exclusive end `to`, and returns them all at once.
 pub(crate) fn fetch(ledger: u64, from: u64, to: u64) -> Started {
     let ledger = handles::get::<Ledger>(ledger)?;
-    let reader = ledger.reader.clone();
-    let range = EntryId::new(from)..EntryId::new(to);
-    Ok(ledger.threads.call(async move { collect(reader.read(range)).await }))
+    let entries = ledger.reader.read(EntryId::new(from)..EntryId::new(to));
+    Ok(ledger.threads.call(collect(entries)))
 }
 
 /// Like [`fetch`], for the entries that are confirmed to a writer now.
@@ -195,13 +194,17 @@ pub(crate) fn fetch_of_writer(writer: u64, from: u64, to: u64) -> Started {
 async fn collect(mut entries: Items<Entry>) -> CallResult {
     let mut items = Vec::new();
     while let Some(entry) = entries.try_next().await? {
-        reader::Item::from(entry).write(&mut |bytes| items.extend_from_slice(bytes));
+        let item = reader::Item::from(entry);
+        items.reserve(item.size());
+        item.write(&mut |bytes| items.extend_from_slice(bytes));
         if items.len() > FETCHED_BYTES_MAX {
             let why =
                 "the entries have over 1 GiB: read them in smaller ranges, or with an iterator";
             return Err(Failure::invalid(why));
         }
     }
+    // Reads that have arrived together then finish without a pause between them, and so wake their caller only once.
+    tokio::task::yield_now().await;
     Ok(vec![("items", Bytes::from(items).into())])
 }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ pub(crate) struct Queue {
     /// None once the queue is freed. Each call is added once, so the number of calls bounds it.
     calls: Mutex<Option<VecDeque<u64>>>,
     changed: Condvar,
+    /// The number of threads in `next`. It changes under the lock of `calls`.
+    takers: AtomicUsize,
     /// It has one byte to read while there are calls.
     signal: UnixStream,
     sender: UnixStream,
@@ -41,6 +43,7 @@ impl Queue {
         Ok(Self {
             calls: Mutex::new(Some(VecDeque::new())),
             changed: Condvar::new(),
+            takers: AtomicUsize::new(0),
             signal,
             sender,
             is_polled: AtomicBool::new(false),
@@ -63,13 +66,18 @@ impl Queue {
 
     /// Adds a finished call, and makes the descriptor readable. A freed queue ignores the call.
     pub(crate) fn push(&self, call: u64) {
-        if let Some(calls) = &mut *lock(&self.calls) {
-            if calls.is_empty() && self.is_polled.load(Ordering::Relaxed) {
-                self.make_readable();
-            }
-            calls.push_back(call);
+        let mut guard = lock(&self.calls);
+        let Some(calls) = &mut *guard else { return };
+        if calls.is_empty() && self.is_polled.load(Ordering::Relaxed) {
+            self.make_readable();
         }
-        self.changed.notify_one();
+        calls.push_back(call);
+        // Each earlier call has woken a taker. A notification beyond their number would only cost a system call.
+        let has_idle_taker = calls.len() <= self.takers.load(Ordering::Relaxed);
+        drop(guard);
+        if has_idle_taker {
+            self.changed.notify_one();
+        }
     }
 
     /// Returns the handle of the next finished call, or 0 after the timeout. Fails if the queue is freed, which sets
@@ -77,7 +85,10 @@ impl Queue {
     pub(crate) fn next(&self, timeout_ms: i64) -> Result<u64, Failure> {
         let is_empty =
             |calls: &mut Option<VecDeque<u64>>| calls.as_ref().is_some_and(VecDeque::is_empty);
-        let mut calls = wait_while(&self.changed, lock(&self.calls), timeout_ms, is_empty);
+        let calls = lock(&self.calls);
+        self.takers.fetch_add(1, Ordering::Relaxed);
+        let mut calls = wait_while(&self.changed, calls, timeout_ms, is_empty);
+        self.takers.fetch_sub(1, Ordering::Relaxed);
         let calls = calls.as_mut().ok_or(Failure::BadHandle)?;
 
         let Some(call) = calls.pop_front() else { return Ok(0) };

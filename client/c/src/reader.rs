@@ -104,7 +104,7 @@ impl From<Leader> for Item {
 }
 
 impl Item {
-    fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         HEADER_BYTES + self.bytes.as_ref().map_or(0, Bytes::len)
     }
 

@@ -17,6 +17,8 @@ final class Call implements AutoCloseable {
     private final long id;
     /** Why the binding has given up on the call, or null. */
     private volatile InkfastException failure;
+    /** Saves a second native call, which would do nothing. */
+    private volatile boolean isClosed;
 
     Call(long id) {
         this.id = id;
@@ -67,7 +69,7 @@ final class Call implements AutoCloseable {
     }
 
     long number(String name, int index) {
-        return bound(Native.inkfast_result_number(id, name, index));
+        return bound(Native.inkfast_result_number(id, terminated(name), index));
     }
 
     List<Long> numbers(String name) {
@@ -127,18 +129,27 @@ final class Call implements AutoCloseable {
     }
 
     Optional<byte[]> bytes(String name, int index) {
-        long length = bound(Native.inkfast_result_bytes(id, name, index, null, 0));
+        byte[] field = terminated(name);
+        long length = bound(Native.inkfast_result_bytes(id, field, index, null, 0));
         if (length < 0) {
             return Optional.empty();
         }
         byte[] bytes = new byte[Math.toIntExact(length)];
-        bound(Native.inkfast_result_bytes(id, name, index, bytes, length));
+        bound(Native.inkfast_result_bytes(id, field, index, bytes, length));
         return Optional.of(bytes);
     }
 
     @Override
     public void close() {
-        bound(Native.inkfast_free(id));
+        if (!isClosed) {
+            bound(Native.inkfast_free(id));
+            isClosed = true;
+        }
+    }
+
+    /** Returns a name as a string of C. JNA's own conversion would cost more than the call. */
+    private static byte[] terminated(String name) {
+        return (name + '\0').getBytes(UTF_8);
     }
 
     /** Returns the result of a native function, which stays bound until then. */

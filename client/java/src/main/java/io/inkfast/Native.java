@@ -57,8 +57,8 @@ final class Native {
     static native int inkfast_options_number(long options, byte[] name, long value);
     static native int inkfast_options_bytes(long options, byte[] name, byte[] bytes, long length);
     static native int inkfast_wait(long call, long timeout);
-    static native long inkfast_result_number(long call, String name, long index);
-    static native long inkfast_result_bytes(long call, String name, long index, byte[] buffer, long size);
+    static native long inkfast_result_number(long call, byte[] name, long index);
+    static native long inkfast_result_bytes(long call, byte[] name, long index, byte[] buffer, long size);
     static native long inkfast_queue_new();
     static native int inkfast_notify(long call, long queue);
     static native long inkfast_queue_next(long queue, long timeout);

@@ -16,8 +16,8 @@ final class Threads {
     static final long FOREVER = Long.MAX_VALUE;
 
     /** Completes the futures that users see. It grows, so a blocked callback delays no other writer. */
-    static final Executor POOL = new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS,
-            new SynchronousQueue<>(), task -> daemon("inkfast-callbacks", task));
+    static final Executor POOL = new CallbackPool(new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS,
+            new SynchronousQueue<>(), task -> daemon("inkfast-callbacks", task)));
 
     private Threads() {}
 
