@@ -2,7 +2,8 @@
 
 import asyncio
 import os
-from collections.abc import Sequence
+import signal
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from pathlib import Path
 
@@ -76,6 +77,19 @@ class BookKeeper(System):
         # Within the flush interval, the bookies write their caches to their entry logs.
         await asyncio.sleep(12)
         os.sync()
+
+    async def restart_bookies(self, supervisor: Supervisor, changes: Mapping[str, object]) -> None:
+        """The changed settings stay for later restarts."""
+        await asyncio.gather(*(bookie.stop(signal.SIGTERM) for bookie in self.bookies.values()))
+        for port, bookie in self.bookies.items():
+            file = Path(bookie.command[-1])
+            settings = dict(line.split("=", 1) for line in file.read_text().splitlines())
+            write_properties(file, {**settings, **changes})
+            self.bookies[port] = await start_server(supervisor, bookie.name, *bookie.command)
+        for port, bookie in self.bookies.items():
+            await wait_for_port(bookie, port)
+        # A bookie registers after it has begun to listen, and nothing announces that the client has noticed.
+        await asyncio.sleep(2)
 
 
 def build() -> str:

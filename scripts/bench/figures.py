@@ -24,7 +24,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from inkfast_cluster import find_inkfast
+from inkfast_cluster import find_inkfast, find_library
 from launcher.processes import Failure, Process, Supervisor, require, within
 from script import HERE, run_script, supervise_in_new_directory
 from testbed import MeasuredCluster, Testbed, cpu_seconds, figure, open_pipe, peak_mib, setting
@@ -569,13 +569,6 @@ def print_archive(session: Session) -> None:
         f"a pass over 10,000 logs: {median('archive', 'first')} s at first,",
         f"{median('archive', 'idle')} s while they are idle",
     )
-
-
-def find_library() -> Path:
-    if path := os.environ.get("INKFAST_LIBRARY"):
-        return Path(path).resolve(strict=True)
-    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "inkfast-c"], cwd=ROOT, check=True)
-    return ROOT / "target/release/libinkfast_c.so"
 
 
 def build_programs(testbed: Testbed) -> dict[str, list[object]]:

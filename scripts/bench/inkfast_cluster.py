@@ -19,6 +19,13 @@ def find_inkfast() -> Path:
     return TARGET.parent / "release/inkfast"
 
 
+def find_library() -> Path:
+    if path := os.environ.get("INKFAST_LIBRARY"):
+        return Path(path).resolve(strict=True)
+    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "inkfast-c"], cwd=TARGET, check=True)
+    return TARGET.parent / "release/libinkfast_c.so"
+
+
 def quorum_options(quorums: Quorums) -> list[str]:
     return [f"--ensemble={quorums.ensemble}", f"--write-quorum={quorums.write}", f"--ack-quorum={quorums.ack}"]
 

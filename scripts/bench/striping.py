@@ -46,7 +46,7 @@ SUSTAINED_SECONDS = 30
 READ_SHAPES = [*SHAPES, Quorums(3, 3, 2)]
 READ_ENTRIES = 256 << 10
 SINGLE_READ_WINDOWS = [1, 10]
-# BookKeeper chooses a bookie at random for each catch-up, and all of them must be warm.
+# The JVMs compile the code of reads during these catch-ups.
 WARM_UP_READS = 12
 # A fault happens this many seconds after the start of a load.
 FAULT_DELAY = 1
@@ -122,7 +122,7 @@ class BookKeeperLedgers:
         self.writer = writer
 
     async def fill(self, quorums: Quorums) -> int:
-        response = await ask(self.cluster.client, "fill", quorums, ENTRY_BYTES, READ_ENTRIES)
+        response = await ask(self.cluster.client, "fill", quorums, ENTRY_BYTES, READ_ENTRIES, 1)
         return int(response[0])
 
     async def read(self, ledger: int) -> None:
@@ -130,7 +130,7 @@ class BookKeeperLedgers:
             raise RuntimeError("BookKeeper has returned fewer entries than were written")
 
     async def single_read_rate(self, ledger: int, window: int, seconds: int) -> float:
-        [rate] = await ask(self.cluster.client, "read-single", ledger, window, seconds)
+        [rate] = await ask(self.cluster.client, "read-random", 1, window, seconds, ledger)
         return rate
 
     def bookies(self) -> list[Process]:

@@ -5,13 +5,18 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Scanner;
+import java.util.StringJoiner;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
-import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.atomic.LongAdder;
 import org.HdrHistogram.ConcurrentHistogram;
 import org.HdrHistogram.Histogram;
 import org.apache.bookkeeper.client.BKException;
@@ -35,6 +40,7 @@ public final class BookKeeperLoad {
     private static final int BATCHES_IN_FLIGHT = 4;
     private static final BookKeeper.DigestType DIGEST = BookKeeper.DigestType.CRC32C;
     private static final byte[] PASSWORD = new byte[0];
+    private static final Map<Long, LedgerHandle> READERS = new HashMap<>();
 
     private final List<LedgerHandle> ledgers;
     private final ByteBuf entry;
@@ -81,7 +87,7 @@ public final class BookKeeperLoad {
                         case "write" -> write(client, request, responses);
                         case "fill" -> fill(client, request);
                         case "read" -> read(stickyClient, request.nextLong());
-                        case "read-single" -> readSingle(client, request);
+                        case "read-random" -> readRandom(stickyClient, request);
                         case "recover" -> recover(client, request.nextLong()).getLastAddConfirmed();
                         default -> throw new IllegalArgumentException("unknown request: " + line);
                     });
@@ -130,18 +136,30 @@ public final class BookKeeperLoad {
         return load.latencies.getMaxValue();
     }
 
-    /** Takes {@code QUORUMS BYTES COUNT}, and returns a closed ledger with these entries. */
-    private static long fill(BookKeeper client, Scanner request) throws Exception {
-        LedgerHandle ledger = create(client, new Quorums(request));
+    /**
+     * Takes {@code QUORUMS BYTES COUNT LEDGERS}, and returns closed ledgers with these entries. Several ledgers get one
+     * entry each in turn.
+     */
+    private static String fill(BookKeeper client, Scanner request) throws Exception {
+        var quorums = new Quorums(request);
         var entry = new byte[request.nextInt()];
-        for (int remaining = request.nextInt() - 1; remaining >= 0; remaining--) {
-            var confirmation = ledger.appendAsync(entry);
-            if (remaining % BATCH_ENTRIES == 0) {
-                confirmation.get();
+        int entries = request.nextInt();
+        var ledgers = new ArrayList<LedgerHandle>();
+        for (int count = request.nextInt(); count > 0; count--) {
+            ledgers.add(create(client, quorums));
+        }
+        for (int remaining = entries - 1; remaining >= 0; remaining--) {
+            var confirmations = ledgers.stream().map(ledger -> ledger.appendAsync(entry)).toList();
+            if (ledgers.size() > 1 || remaining % BATCH_ENTRIES == 0) {
+                confirmations.forEach(CompletableFuture::join);
             }
         }
-        ledger.close();
-        return ledger.getId();
+        var ids = new StringJoiner(" ");
+        for (LedgerHandle ledger : ledgers) {
+            ledger.close();
+            ids.add(Long.toString(ledger.getId()));
+        }
+        return ids.toString();
     }
 
     /**
@@ -149,24 +167,24 @@ public final class BookKeeperLoad {
      * client sends a request for each entry of a batch.
      */
     private static long read(BookKeeper client, long id) throws Exception {
-        LedgerHandle ledger = recover(client, id);
+        LedgerHandle ledger = openForReads(client, id);
         long end = ledger.getLastAddConfirmed() + 1;
         long count = 0;
         var reads = new ArrayDeque<Future<LedgerEntries>>();
         for (long first = 0; first < end; first += BATCH_ENTRIES) {
             reads.add(ledger.batchReadAsync(first, (int) Math.min(BATCH_ENTRIES, end - first), BATCH_BYTES));
             if (reads.size() == BATCHES_IN_FLIGHT) {
-                count += consume(reads.remove());
+                count += consume(reads.remove().get());
             }
         }
         while (!reads.isEmpty()) {
-            count += consume(reads.remove());
+            count += consume(reads.remove().get());
         }
         return count;
     }
 
-    private static long consume(Future<LedgerEntries> read) throws Exception {
-        try (LedgerEntries entries = read.get()) {
+    private static long consume(LedgerEntries entries) {
+        try (entries) {
             long count = 0;
             for (var iterator = entries.iterator(); iterator.hasNext(); iterator.next()) {
                 count++;
@@ -175,32 +193,60 @@ public final class BookKeeperLoad {
         }
     }
 
-    /** Takes {@code LEDGER WINDOW SECONDS}, reads single entries at random, and returns their rate. */
-    private static double readSingle(BookKeeper client, Scanner request) throws Exception {
-        LedgerHandle ledger = recover(client, request.nextLong());
-        int window = request.nextInt();
+    /** Takes {@code ENTRIES WINDOW SECONDS LEDGER...}, reads that many entries at random, and returns the rate of reads. */
+    private static double readRandom(BookKeeper client, Scanner request) throws Exception {
+        int entries = request.nextInt();
+        var window = new CountDownLatch(request.nextInt());
+        int seconds = request.nextInt();
+        var ledgers = new ArrayList<LedgerHandle>();
+        while (request.hasNextLong()) {
+            ledgers.add(openForReads(client, request.nextLong()));
+        }
+
+        var count = new LongAdder();
+        var failure = new AtomicReference<Throwable>();
         long start = System.nanoTime();
-        long end = start + request.nextInt() * 1_000_000_000L;
-        var slots = new Semaphore(window);
-        var failures = new AtomicInteger();
-        long count = 0;
-        for (; System.nanoTime() < end; count++) {
-            slots.acquire();
-            long id = ThreadLocalRandom.current().nextLong(ledger.getLastAddConfirmed() + 1);
-            ledger.readAsync(id, id).whenComplete((entries, error) -> {
-                if (error == null) {
-                    entries.close();
-                } else {
-                    failures.incrementAndGet();
+        // The callback of each read starts the next one, which saves a hand-off between threads.
+        var next = new Runnable() {
+            @Override
+            public void run() {
+                if (System.nanoTime() - start > seconds * 1_000_000_000L || failure.get() != null) {
+                    window.countDown();
+                    return;
                 }
-                slots.release();
-            });
+                var random = ThreadLocalRandom.current();
+                LedgerHandle ledger = ledgers.get(random.nextInt(ledgers.size()));
+                long first = random.nextLong((ledger.getLastAddConfirmed() + 1) / entries) * entries;
+                var read = entries == 1
+                        ? ledger.readAsync(first, first)
+                        : ledger.batchReadAsync(first, entries, BATCH_BYTES);
+                read.whenComplete((found, error) -> {
+                    if (error != null) {
+                        failure.set(error);
+                    } else if (consume(found) != entries) {
+                        failure.set(new IllegalStateException("too few entries"));
+                    }
+                    count.increment();
+                    run();
+                });
+            }
+        };
+        for (long slots = window.getCount(); slots > 0; slots--) {
+            next.run();
         }
-        slots.acquire(window);
-        if (failures.get() > 0) {
-            throw new IllegalStateException(failures + " reads have failed");
+        window.await();
+        if (failure.get() != null) {
+            throw new IllegalStateException("a read has failed", failure.get());
         }
-        return count * 1e9 / (System.nanoTime() - start);
+        return count.sum() * 1e9 / (System.nanoTime() - start);
+    }
+
+    /** Returns the same handle each time, so that its reads stay with the bookie that has cached the entries. */
+    private static LedgerHandle openForReads(BookKeeper client, long id) throws Exception {
+        if (!READERS.containsKey(id)) {
+            READERS.put(id, recover(client, id));
+        }
+        return READERS.get(id);
     }
 
     private static LedgerHandle recover(BookKeeper client, long id) throws Exception {
