@@ -2,6 +2,7 @@ package org.apache.bookkeeper.client;
 
 import io.inkfast.LedgerWriter;
 import io.inkfast.pulsar.OwnLedgers;
+import io.inkfast.pulsar.ReadAhead;
 import java.security.GeneralSecurityException;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -30,6 +31,7 @@ import org.apache.bookkeeper.meta.MetadataClientDriver;
  * {@code @Override} overrides one of a later BookKeeper release.
  */
 public class InkfastBookKeeper extends BookKeeper {
+    final ReadAhead<io.inkfast.LedgerEntry> readAhead = new ReadAhead<>(entry -> entry.payload().length, System::nanoTime);
     private final OwnLedgers ledgers;
     private final OrderedExecutor workers;
     private volatile boolean isClosed;

@@ -128,7 +128,8 @@ public abstract class InkfastLedgerHandle extends LedgerHandle {
         if (first < 0 || first > last) {
             return InkfastErrors.failed(Code.IncorrectParameterException);
         }
-        return client.call(thread, () -> fetch(first, last + 1).thenApply(this::convert));
+        return client.call(thread, () -> client.readAhead.read(ledgerId, first, last + 1, getLastAddConfirmed() + 1, this::fetch)
+                .thenApply(this::convert));
     }
 
     /** Ignores the limit in bytes. */

@@ -1,0 +1,141 @@
+package io.inkfast.pulsar;
+
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.SequencedMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.function.LongSupplier;
+import java.util.function.ToIntFunction;
+
+/**
+ * Reads ahead for subscriptions with holes. Pulsar reads each range between two acknowledged messages on its own, and
+ * waits for it before it begins the next one.
+ *
+ * <p>For example, after entry 10 a subscription asks for entry 12. That read fetches a <i>window</i> of the entries 12 to
+ * 111, which also serves the reads of 14, 16 and so on. If a window fails, each read fetches only its own entries, so
+ * no error concerns an entry that was not requested.
+ *
+ * @param <T> an entry
+ */
+public final class ReadAhead<T> {
+    /** Reads the entries of one ledger, up to an exclusive end. It returns all of them, or fails. */
+    public interface Source<T> {
+        CompletableFuture<List<T>> fetch(long first, long end);
+    }
+
+    /** Pulsar reads as many entries at once, so a window of unexpectedly large ones is no worse than its own reads. */
+    private static final int WINDOW_ENTRIES_MAX = 100;
+    /** The expected size of a window. One of more than twice that size is not kept. */
+    private static final int WINDOW_BYTES = 64 << 10;
+    /** A window must have room for this many reads like the one that begins it, with their holes. */
+    private static final int READS_PER_WINDOW_MIN = 4;
+    /** A deletion or a revoked permission takes effect after this time. */
+    private static final long WINDOW_AGE_MAX_NANOS = TimeUnit.SECONDS.toNanos(1);
+    /** This bounds the windows to 32 MiB. */
+    private static final int LEDGERS_MAX = 256;
+
+    private record Window<T>(long first, long end, long begunAt, CompletableFuture<List<T>> entries) {}
+
+    /** The latest reads of one ledger. The lock of the map guards it. */
+    private static final class Reads<T> {
+        long end;
+        /** The average size of the entries that were fetched last, or 0. */
+        long entryBytes;
+        /** It may be null. */
+        Window<T> window;
+    }
+
+    /** The ledger that was read last is the last one. */
+    private final SequencedMap<Long, Reads<T>> ledgers = new LinkedHashMap<>();
+    private final ToIntFunction<T> size;
+    private final LongSupplier nanoTime;
+
+    /** Takes the function that returns an entry's bytes, and a monotonic clock. */
+    public ReadAhead(ToIntFunction<T> size, LongSupplier nanoTime) {
+        this.size = size;
+        this.nanoTime = nanoTime;
+    }
+
+    /** Returns the same as the source would. A window ends before {@code confirmedEnd}. */
+    public CompletableFuture<List<T>> read(long ledger, long first, long end, long confirmedEnd, Source<T> source) {
+        Reads<T> reads;
+        Window<T> window;
+        boolean isNewWindow = false;
+        synchronized (ledgers) {
+            reads = readsOf(ledger);
+            window = reads.window;
+            if (window == null || first < window.first() || end > window.end()
+                    || nanoTime.getAsLong() - window.begunAt() > WINDOW_AGE_MAX_NANOS) {
+                window = planWindow(reads, first, end, confirmedEnd);
+                isNewWindow = window != null;
+                reads.window = window;
+            }
+            reads.end = end;
+        }
+
+        if (window == null) {
+            return fetch(reads, first, end, source);
+        }
+        if (isNewWindow) {
+            fill(window, reads, source);
+        }
+        int offset = (int) (first - window.first());
+        return window.entries().thenApply(entries -> entries.subList(offset, offset + (int) (end - first)))
+                .exceptionallyCompose(error -> fetch(reads, first, end, source));
+    }
+
+    private Reads<T> readsOf(long ledger) {
+        Reads<T> reads = ledgers.containsKey(ledger) ? ledgers.get(ledger) : new Reads<>();
+        ledgers.putLast(ledger, reads);
+        if (ledgers.size() > LEDGERS_MAX) {
+            ledgers.pollFirstEntry();
+        }
+        return reads;
+    }
+
+    /** Returns null unless a read follows the previous one after a small hole. */
+    private Window<T> planWindow(Reads<T> reads, long first, long end, long confirmedEnd) {
+        if (reads.entryBytes == 0 || first <= reads.end || end >= confirmedEnd) {
+            return null;
+        }
+        long count = Math.min(WINDOW_ENTRIES_MAX, WINDOW_BYTES / reads.entryBytes);
+        if (end - reads.end > count / READS_PER_WINDOW_MIN) {
+            return null;
+        }
+        return new Window<>(first, Math.min(first + count, confirmedEnd), nanoTime.getAsLong(), new CompletableFuture<>());
+    }
+
+    private void fill(Window<T> window, Reads<T> reads, Source<T> source) {
+        // The source may also throw its error.
+        CompletableFuture.completedFuture(null)
+                .thenCompose(start -> fetch(reads, window.first(), window.end(), source))
+                .whenComplete((entries, error) -> {
+                    if (error != null) {
+                        window.entries().completeExceptionally(error);
+                        return;
+                    }
+                    synchronized (ledgers) {
+                        if (reads.window == window && bytesOf(entries) > 2 * WINDOW_BYTES) {
+                            reads.window = null;
+                        }
+                    }
+                    window.entries().complete(entries);
+                });
+    }
+
+    /** Reads from the source, and notes the size of the entries. */
+    private CompletableFuture<List<T>> fetch(Reads<T> reads, long first, long end, Source<T> source) {
+        return source.fetch(first, end).thenApply(entries -> {
+            long entryBytes = 1 + bytesOf(entries) / (end - first);
+            synchronized (ledgers) {
+                reads.entryBytes = entryBytes;
+            }
+            return entries;
+        });
+    }
+
+    private long bytesOf(List<T> entries) {
+        return entries.stream().mapToLong(size::applyAsInt).sum();
+    }
+}
