@@ -13,7 +13,7 @@ use super::located::LocatedRun;
 use crate::journal::RecordLocation;
 
 /// The memory of an outline, with its key, its hash and its slots in the table.
-const OUTLINE_BYTES: usize = size_of::<(u64, RecordLocation, RunOutline)>() + 24;
+const OUTLINE_BYTES: usize = size_of::<(u64, RecordLocation, RunOutline)>() + 48;
 
 pub(super) struct Outlines {
     count_max: usize,

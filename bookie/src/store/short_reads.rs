@@ -3,6 +3,7 @@
 //! A short read returns only entries that it has found, so nothing here says why an entry is missing. If it wants
 //! few entries of a run, it reads only an excerpt, with the help of the run's [outline](super::outlines).
 
+use std::mem;
 use std::ops::Range;
 
 use bytes::BytesMut;
@@ -26,6 +27,8 @@ pub(crate) struct PendingRead {
     /// If there are any, the attempt reads only these parts of the records, one for each run.
     excerpts: Vec<RunExcerpt>,
     attempt: Attempt,
+    /// The entries, once the excerpts were found intact.
+    parts: Option<Vec<ReadPart>>,
     began: Instant,
 }
 
@@ -127,7 +130,11 @@ impl Store {
             let needed_bytes = excerpts.iter().map(RunExcerpt::needed_bytes);
             self.reader.try_read_unverified(records.into_iter().zip(needed_bytes))
         };
-        PendingRead { ledger, options, runs, excerpts, attempt, began }
+        let mut read = PendingRead { ledger, options, runs, excerpts, attempt, parts: None, began };
+        if read.attempt.begun_count() == 0 {
+            read.verify_excerpts();
+        }
+        read
     }
 
     /// Waits with one thread for the records that the system is fetching for some reads.
@@ -141,15 +148,10 @@ impl Store {
         if read.attempt.begun_count() > 0 {
             Box::pin(self.reader.await_begun(&mut [&mut read.attempt])).await;
         }
-        let PendingRead { ledger, options, runs, excerpts, attempt, began } = read;
+        read.verify_excerpts();
+        let PendingRead { ledger, options, runs, attempt, mut parts, began, .. } = read;
         let headroom = options.headroom();
         let mut payloads = attempt.payloads;
-        let mut parts = None;
-        if !excerpts.is_empty() {
-            parts = encode_excerpts(&runs, &excerpts, &payloads, headroom);
-            // If that has failed, the whole records show whether they are corrupt.
-            payloads.clear();
-        }
         if parts.is_none() && payloads.len() < runs.len() {
             let unread = records_of(&runs[payloads.len()..]);
             payloads.extend(Box::pin(self.reader.read_many(unread, headroom)).await);
@@ -186,23 +188,25 @@ impl Store {
     }
 }
 
-/// Returns the entries of some excerpts, or `None` if the needed bytes of any were not read or are not intact.
-fn encode_excerpts(
-    runs: &[LocatedRun],
-    excerpts: &[RunExcerpt],
-    needed_bytes: &[Result<BytesMut, ReadError>],
-    headroom: usize,
-) -> Option<Vec<ReadPart>> {
-    let mut parts = Vec::with_capacity(runs.len());
-    for (index, (run, excerpt)) in runs.iter().zip(excerpts).enumerate() {
-        let bytes = excerpt.encode(needed_bytes.get(index)?.as_ref().ok()?, headroom)?;
-        parts.push(ReadPart { count: run.count, bytes: Ok(bytes) });
-    }
-    Some(parts)
-}
-
 impl PendingRead {
+    /// Turns the bytes of the excerpts into entries. If any are missing or corrupt, the whole records remain to be read.
+    fn verify_excerpts(&mut self) {
+        if self.excerpts.is_empty() {
+            return;
+        }
+        let excerpts = mem::take(&mut self.excerpts);
+        let mut needed_bytes = mem::take(&mut self.attempt.payloads).into_iter();
+        let parts = self.runs.iter().zip(excerpts).map(|(run, excerpt)| {
+            let bytes = excerpt.encode(&needed_bytes.next()?.ok()?, self.options.headroom())?;
+            Some(ReadPart { count: run.count, bytes: Ok(bytes) })
+        });
+        self.parts = parts.collect();
+    }
+
     pub(crate) const fn awaited(&self) -> Awaited {
+        if self.parts.is_some() {
+            return Awaited::Nothing;
+        }
         match (self.runs.len() - self.attempt.payloads.len(), self.attempt.begun_count()) {
             (0, _) => Awaited::Nothing,
             (unread, begun) if unread == begun => Awaited::Fetch,

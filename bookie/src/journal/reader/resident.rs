@@ -21,8 +21,8 @@ use crate::journal::position::RecordLocation;
 use crate::journal::read_throttle::Admission;
 use crate::journal::record::HEADER_BYTES;
 
-/// Payloads share an allocation until it has this many bytes. An attempt that stops early wastes its last one.
-const SHARED_BYTES: usize = 32 << 10;
+/// The most bytes of an allocation that payloads share. An attempt that stops early wastes its last one.
+const SHARED_BYTES: usize = 48 << 10;
 
 thread_local! {
     /// Takes the bytes of an access. A new buffer would have to be filled with zeros.
@@ -68,12 +68,13 @@ impl Copies<'_> {
     fn push(&mut self, payload: &[u8]) -> BytesMut {
         let PayloadBuffer { memory, headroom } = &mut self.memory;
         if memory.capacity() == 0 {
-            let mut bytes = 0;
-            for location in self.uncopied {
-                bytes += *headroom + location.payload_bytes as usize;
-                if bytes >= SHARED_BYTES {
+            let mut bytes = *headroom + payload.len();
+            for location in &self.uncopied[1..] {
+                let with_next = bytes + *headroom + location.payload_bytes as usize;
+                if with_next > SHARED_BYTES {
                     break;
                 }
+                bytes = with_next;
             }
             *memory = BytesMut::with_capacity(bytes);
         }

@@ -38,7 +38,12 @@ impl World {
         let read = self.store.begin_short(&request, runs);
         let headroom = read.options.headroom();
         let mut entries = Vec::new();
-        for part in self.store.finish_short(read).await {
+        let parts = match read.awaited() {
+            // The stream's other requests wait for such a read.
+            Awaited::Nothing => self.store.finish_short(read).now_or_never().expect("it waits"),
+            Awaited::Fetch | Awaited::Admission => self.store.finish_short(read).await,
+        };
+        for part in parts {
             let run = Run::decode(part.bytes?.freeze().slice(headroom..)).unwrap();
             assert_eq!(run.count(), part.count);
             entries.extend(run.entries());
@@ -125,6 +130,7 @@ async fn a_second_short_read_of_a_run_needs_only_its_own_part_and_verifies_that(
             assert_eq!(world.read_short(5..6).await, Ok(vec![small(7, 5)]));
         }
         assert!(matches!(world.read_short(90..91).await, Err(Refusal::Corrupt(_))));
-        assert_eq!(world.store.corrupt_entries().entries.len(), 100);
+        let corrupt = world.store.corrupt_entries();
+        assert_eq!(corrupt.entries.len() as u64 + corrupt.unnamed, 100);
     }
 }
