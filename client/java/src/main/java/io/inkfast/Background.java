@@ -14,6 +14,7 @@ import java.util.concurrent.TimeUnit;
  */
 final class Background {
     private static final long DRAIN_NANOS = TimeUnit.SECONDS.toNanos(1);
+    private static final long POOL_CHECK_MILLIS = 1000;
 
     /** Null while there is no client. The monitor of the class guards it, and {@link #clients}. */
     private static Background current;
@@ -95,7 +96,10 @@ final class Background {
     private void clean() {
         try {
             while (true) {
-                ((Cleanup) unreachable.remove()).run();
+                if (unreachable.remove(POOL_CHECK_MILLIS) instanceof Cleanup cleanup) {
+                    cleanup.run();
+                }
+                Threads.POOL.callThreadIfNeeded();
             }
         } catch (InterruptedException released) {
             // The last client has freed all handles.

@@ -54,13 +54,18 @@ final class CallbackPool implements Executor {
             isThreadComing = false;
         }
         Runnable task = tasks.poll();
+        callThreadIfNeeded();
+        return task;
+    }
+
+    /** Call this periodically: at the process's limit of threads, tasks may have stayed behind one that blocks. */
+    synchronized void callThreadIfNeeded() {
         if (!tasks.isEmpty()) {
             try {
                 callThread();
             } catch (OutOfMemoryError noThread) {
-                // This thread runs the others after its task.
+                // The tasks wait for the end of another one, or for the next call.
             }
         }
-        return task;
     }
 }

@@ -3,7 +3,6 @@ package io.inkfast;
 import java.lang.management.ManagementFactory;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -16,7 +15,7 @@ final class Threads {
     static final long FOREVER = Long.MAX_VALUE;
 
     /** Completes the futures that users see. It grows, so a blocked callback delays no other writer. */
-    static final Executor POOL = new CallbackPool(new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS,
+    static final CallbackPool POOL = new CallbackPool(new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS,
             new SynchronousQueue<>(), task -> daemon("inkfast-callbacks", task)));
 
     private Threads() {}

@@ -8,7 +8,6 @@ import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Queue;
-import java.util.concurrent.Executor;
 import org.junit.jupiter.api.Test;
 
 /** The test plays the threads: it runs each one when it chooses to. */
@@ -16,7 +15,7 @@ class CallbackPoolTest {
     private final Queue<Runnable> comingThreads = new ArrayDeque<>();
     private final List<Integer> ended = new ArrayList<>();
     private boolean isAtThreadLimit;
-    private final Executor pool = new CallbackPool(thread -> {
+    private final CallbackPool pool = new CallbackPool(thread -> {
         if (isAtThreadLimit) {
             throw new OutOfMemoryError("unable to create native thread");
         }
@@ -59,5 +58,19 @@ class CallbackPoolTest {
         comingThreads.remove().run();
         assertEquals(List.of(1, 2, 4), ended);
         assertTrue(comingThreads.isEmpty());
+    }
+
+    @Test
+    void aTaskBehindOneThatBlocksRunsOnceTheLimitOfThreadsHasPassed() {
+        pool.execute(() -> {
+            isAtThreadLimit = false;
+            pool.callThreadIfNeeded();
+            comingThreads.remove().run();
+            ended.add(1);
+        });
+        pool.execute(() -> ended.add(2));
+        isAtThreadLimit = true;
+        comingThreads.remove().run();
+        assertEquals(List.of(2, 1), ended);
     }
 }
