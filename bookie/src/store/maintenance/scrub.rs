@@ -25,9 +25,9 @@ use crate::store::Store;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two verifications of a journal file.
 const ROUND: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The time until corrupt journal files are verified again, if they have more corrupt entries than can be named. The
-/// named ones are repaired meanwhile.
-const OVERFLOW_ROUND: Duration = Duration::from_secs(300);
+/// The same for a file with corrupt entries. That finds the entries which reads have missed or which could not be named,
+/// and forgets those that were repaired.
+const CORRUPT_ROUND: Duration = Duration::from_secs(300);
 /// How often the scrub requests a checkpoint. It knows only the journal files that the index has, and a quiet bookie
 /// makes no checkpoints on its own.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -42,8 +42,8 @@ const LEDGERS_PER_TURN: usize = 256;
 
 /// Verifies the journal of a store for as long as the store is open, at up to this many bytes a second.
 ///
-/// Each journal file is due a week after it was last verified, found damaged, or created by this
-/// process. All others are due at once. The file that has waited the longest comes first.
+/// Each journal file is due a week after it was last verified, found damaged, or created by this process, and much
+/// sooner while it has corrupt entries. All others are due at once. The file that has waited the longest comes first.
 pub(crate) async fn run(store: Store, bytes_per_second: NonZeroU64) {
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut scrub = Scrub::new(store, bytes_per_second, millis(unix_time));
@@ -77,11 +77,9 @@ impl CorruptJournalFiles {
         corrupt.add(entry, entries_max);
     }
 
-    /// If more entries are corrupt than ids are remembered, returns all corrupt journal files. Otherwise returns none.
-    fn overflowed(&self) -> Vec<JournalFileNumber> {
-        let journal_files = self.lock();
-        let has_unnamed = journal_files.values().any(|corrupt| corrupt.unnamed > 0);
-        if has_unnamed { journal_files.keys().copied().collect() } else { Vec::new() }
+    /// Returns whether a journal file is known to have corrupt entries.
+    fn has_entries(&self, file: JournalFileNumber) -> bool {
+        self.lock().get(&file).is_some_and(|corrupt| *corrupt != CorruptEntries::default())
     }
 
     /// Returns how many ids of corrupt entries a journal file may remember: what the others leave of [`ENTRIES_MAX`].
@@ -192,8 +190,9 @@ impl Scrub {
 
         let Some(file) = self.longest_due(&journal_files) else { return Ok(false) };
         let mut end = journal_files[&file].bytes;
-        if file == growing {
-            // The result replaces what reads have found in the journal file, so it must cover the newest records too.
+        if file == growing || self.store.corruption.has_entries(file) {
+            // The result replaces what reads have found in the journal file, so the index must have the newest records
+            // and repairs.
             unless_stuck(self.store.checkpoint()).await?;
             let Some((journal_files, _)) = self.store.journal_files().await? else {
                 return Ok(false);
@@ -223,16 +222,13 @@ impl Scrub {
         &self,
         journal_files: &BTreeMap<JournalFileNumber, JournalFileInfo>,
     ) -> Option<JournalFileNumber> {
-        // If there are more corrupt entries than we can remember, the corrupt journal files are due sooner, to find the
-        // rest.
-        let overflowed = self.store.corruption.overflowed();
         let mut due = Vec::new();
         for (&file, info) in journal_files {
             if info.is_dead() {
                 continue;
             }
             let last_read = self.last_read(file, info);
-            let round = if overflowed.contains(&file) { OVERFLOW_ROUND } else { ROUND };
+            let round = if self.store.corruption.has_entries(file) { CORRUPT_ROUND } else { ROUND };
             if self.is_due(last_read, round) {
                 due.push((last_read, file));
             }

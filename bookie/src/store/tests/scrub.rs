@@ -185,6 +185,30 @@ async fn corruption_that_a_read_found_after_the_last_checkpoint_is_not_forgotten
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_in_which_a_read_finds_corruption_is_verified_until_its_entries_are_repaired() {
+    let world = World::with_files().await;
+    let mut scrub = world.scrub(NOW_MS);
+    world.verify(&mut scrub).await;
+    advance(DAY / 2).await;
+    for id in [2, 5] {
+        world.corruption(1, id).await;
+    }
+    assert!(matches!(world.read(1, 2).await, Err(Refusal::Corrupt(_))));
+    assert_eq!(world.verify(&mut scrub).await, 1);
+    let corrupt = [2, 5].map(|id| (ledger(1), EntryId::new(id)));
+    assert_eq!(world.store.corrupt_entries().entries, corrupt);
+
+    for id in [2, 5] {
+        world.add(&recovery(), &entry(1, id, &"x".repeat(2000))).await.unwrap();
+    }
+    for expected_count in [1, 0] {
+        advance(Duration::from_secs(300)).await;
+        assert_eq!(world.verify(&mut scrub).await, expected_count);
+        assert_eq!(world.store.corrupt_entries(), CorruptEntries::default());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_journal_file_damages_all_its_entries_and_some_are_only_counted() {
     let world = World::with_files().await;
     let file = world.location(1, 0).await.file;
