@@ -12,6 +12,7 @@
 pub(crate) mod fetch;
 pub(crate) mod garbage_collection;
 pub(crate) mod history;
+pub(crate) mod inventory;
 pub(crate) mod mirror;
 pub(crate) mod moved_replicas;
 pub(crate) mod newcomer;

@@ -27,6 +27,7 @@ use uuid::Uuid;
 use crate::Error;
 use crate::cluster::fetch::Fetcher;
 use crate::cluster::garbage_collection::CollectedBookie;
+use crate::cluster::inventory::Inventory;
 use crate::cluster::moved_replicas::Claims;
 use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::pulls;
@@ -123,6 +124,7 @@ impl Run {
             directories: directories.clone(),
             writers,
             history,
+            inventory: Inventory::default(),
         };
         let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
         // Retention reports the policies that it cannot enforce to the service.
@@ -237,7 +239,7 @@ async fn serve_clients(
     endpoint: Endpoint,
     metastore: Endpoint,
     catalog: Catalog,
-    OwnReplicas { directories, writers, history, .. }: OwnReplicas,
+    OwnReplicas { directories, writers, history, inventory, .. }: OwnReplicas,
     unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
     memory_bytes: u64,
     options: Options,
@@ -247,7 +249,7 @@ async fn serve_clients(
     let (access, follow) = LedgerAccess::load(catalog).await;
     let service = BookieService::new(directories, access)
         .with_memory(memory_bytes)
-        .with_background_work(writers, unenforced)
+        .with_background_work(writers, inventory, unenforced)
         .with_metastore(metastore, history);
     tokio::select! {
         () = serve_with(endpoint, service, clients) => {}
@@ -412,7 +414,7 @@ fn start_repairs(
     let OwnReplicas { client, bookie, directories, .. } = replicas.clone();
     let planner = Planner::new(&client);
     let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
-    let checks = replica_checks::run(replicas.clone(), awaiting);
+    let checks = replica_checks::run(replicas.clone(), planner.roster.clone(), awaiting);
     let retention = retention::run(client, planner.roster.clone(), bookie, unenforced);
     let placement = placement::run(planner.clone(), bookie);
     let claims = Claims::default();

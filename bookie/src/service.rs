@@ -12,6 +12,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::cluster::history::HistoryCheck;
+use crate::cluster::inventory::Inventory;
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::memory_budget::{DEFAULT_BYTES, read_bytes};
 
@@ -45,6 +46,7 @@ pub(crate) struct BookieService {
     unenforced: Option<watch::Receiver<Vec<UnenforcedPolicy>>>,
     directories: LedgerDirectories,
     writers: Writers,
+    inventory: Inventory,
     /// The names of the connected clients.
     clients: Connected<String>,
     access: LedgerAccess,
@@ -135,6 +137,7 @@ impl BookieService {
         Self {
             directories,
             writers: Writers::default(),
+            inventory: Inventory::default(),
             clients: Connected::default(),
             access,
             reads: ConnectionReads::new(ReadMemory::new(read_bytes(DEFAULT_BYTES))),
@@ -156,14 +159,15 @@ impl BookieService {
         Self { reads: ConnectionReads::new(ReadMemory::new(read_bytes(memory_bytes))), ..self }
     }
 
-    /// Connects the service to the background work: the writers that the repairs also look at, and the retention
-    /// policies that the bookie reports as unenforced.
+    /// Connects the service to the background work: the writers that the repairs also look at, and the ledgers and
+    /// unenforced retention policies that the bookie reports.
     pub(crate) fn with_background_work(
         self,
         writers: Writers,
+        inventory: Inventory,
         unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
     ) -> Self {
-        Self { writers, unenforced: Some(unenforced), ..self }
+        Self { writers, inventory, unenforced: Some(unenforced), ..self }
     }
 
     /// Sets the endpoint that is to refuse the old members of the metastore once a restore has begun, and the check

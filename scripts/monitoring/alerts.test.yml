@@ -530,7 +530,7 @@ tests:
       - eval_time: 10m
         alertname: InkfastMemberBehind
         exp_alerts: []
-  - name: the scans of a large cluster stop on one member, and later on the other
+  - name: the checks of a large cluster stop on one member, and later on the other
     interval: 1m
     input_series:
       - series: 'inkfast_cluster_scan_age_seconds{instance="m1"}'
@@ -550,7 +550,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: The scan of all ledgers is overdue
+              summary: The check of the health is overdue
               description: Missing replicas may go unnoticed. Run `inkfast status`, and check the load of the metastore's leader.
 
   - name: an archiver dies

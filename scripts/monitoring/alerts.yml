@@ -58,14 +58,14 @@ groups:
           summary: No metastore member reports the health of the cluster
           description: Run `inkfast status`. Check that the members run with --http, and that Prometheus scrapes them.
       - alert: InkfastHealthOutdated
-        # The interval grows with the number of ledgers. One member with a recent scan is enough.
+        # The interval grows with the ledgers that a check reads. One member with a recent check is enough.
         expr: >
           min by (cluster, namespace, job)
           (inkfast_cluster_scan_age_seconds - 2 * inkfast_cluster_scan_interval_seconds) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The scan of all ledgers is overdue
+          summary: The check of the health is overdue
           description: Missing replicas may go unnoticed. Run `inkfast status`, and check the load of the metastore's leader.
       - alert: InkfastNotReady
         expr: inkfast_ready == 0

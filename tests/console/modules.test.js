@@ -45,7 +45,7 @@ test('thinning keeps peaks and gaps', () => {
 });
 
 test('the headline names an unfinished restore', () => {
-  const overview = {findings: [{severity: 'warning'}], error: null, surveyed_at_ms: 0, now_ms: 0, survey_interval_ms: 1};
+  const overview = {findings: [{severity: 'warning'}], error: null, checked_at_ms: 0, now_ms: 0, check_interval_ms: 1};
   assert.deepEqual([0, 31].map((count) => health({...overview, restoring_logs: count})[1]), ['Healthy, 1 warning', 'Restore unfinished']);
 });
 

@@ -64,7 +64,7 @@ fn a_record_counts_once_with_all_replicas_and_without_one() {
     // The whole replica of the open ledger is missing.
     let bytes = lines(0..2000).len();
     let overview = await_json(&http, "/overview", "the bytes are under-replicated", |it| {
-        it["totals"]["under_replicated_bytes"] == bytes
+        it["totals"]["under_replicated_bytes"] == bytes && it["findings"] != json!([])
     });
     assert_eq!(overview["tasks"][0]["kind"], "repair", "{overview}");
     cluster.bookies[0].assert_named_in(&overview["findings"].to_string());

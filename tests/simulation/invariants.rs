@@ -25,6 +25,7 @@ pub(crate) mod permitted_stop_is_safe;
 pub(crate) mod permitted_withdrawal_stops_no_writer;
 mod readers_agree;
 mod reads_are_complete_or_say_so;
+pub(crate) mod status_overlooks_no_ledger;
 pub(crate) mod work_proceeds;
 
 type Invariant = fn(&LedgerHistory, LedgerId, &Event<'_>) -> Result<(), String>;

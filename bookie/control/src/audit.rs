@@ -21,6 +21,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::bookies::{Bookie, Bookies};
 use crate::open_ledgers::OpenLedgers;
+use crate::probe::Question;
 use crate::unreadable::Unreadable;
 use crate::writers::{self, Report};
 
@@ -46,8 +47,8 @@ pub const HISTORY_TIMED_OUT: &str =
 pub(crate) enum Scope {
     /// The bookies have the records of all replicas.
     All,
-    /// The audit reads those records of these ledgers that the bookies lack.
-    Selected(BTreeSet<LedgerId>),
+    /// The audit reads all ledgers of some bookies and some further ledgers, with the records of their replicas.
+    Selected { all_of: BTreeSet<BookieId>, ledgers: BTreeSet<LedgerId> },
 }
 
 /// The check of some replicas.
@@ -146,7 +147,7 @@ pub(crate) async fn run(
     bookies: &mut Bookies,
     observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
 ) -> Result<Findings, Error> {
-    probe_all(client, bookies).await;
+    probe_all(client, bookies, Question::Faults).await;
     run_on(client, bookies, Scope::All, observe).await
 }
 
@@ -161,7 +162,14 @@ pub(crate) async fn run_on(
     let has_all_records = matches!(scope, Scope::All);
     let mut pages = match scope {
         Scope::All => client.catalog().scan_ledgers(),
-        Scope::Selected(ledgers) => client.catalog().scan_selected_ledgers(ledgers),
+        Scope::Selected { all_of, mut ledgers } => {
+            add_joined(client, bookies, all_of.clone()).await?;
+            bookies.read_replicas_of(client.catalog(), &all_of).await?;
+            for bookie in bookies.iter() {
+                ledgers.extend(bookie.ledgers.iter());
+            }
+            client.catalog().scan_selected_ledgers(ledgers)
+        }
     };
 
     let mut findings = Findings::default();
@@ -173,10 +181,7 @@ pub(crate) async fn run_on(
 
         // A bookie may have joined and got ledgers during the scan. It must not count as down.
         let named = ledgers.iter().flat_map(|versioned| versioned.value.bookies()).collect();
-        for mut joined in bookies.read_joined(client.catalog(), named).await? {
-            probe(connections, &mut joined).await;
-            bookies.add(joined);
-        }
+        add_joined(client, bookies, named).await?;
         if !has_all_records {
             bookies.read_replicas_among(client.catalog(), &ledgers).await?;
         }
@@ -197,21 +202,33 @@ pub(crate) async fn run_on(
         }
     }
     findings.add_batch(verify(connections, bookies, &unverified).await);
-    findings.unreadable.finish(bookies);
     bookies.end_audit();
     Ok(findings)
 }
 
+/// Adds and probes those of some bookies that have joined the cluster since `bookies` was read.
+async fn add_joined(
+    client: &Client,
+    bookies: &mut Bookies,
+    ids: BTreeSet<BookieId>,
+) -> Result<(), Error> {
+    for mut joined in bookies.read_joined(client.catalog(), ids).await? {
+        probe(client.bookies().connections(), &mut joined, Question::Faults).await;
+        bookies.add(joined);
+    }
+    Ok(())
+}
+
 /// Like [`run`], but asks the bookies only about themselves, and reads no ledger.
 pub(crate) async fn without_ledgers(client: &Client, bookies: &mut Bookies) {
-    probe_all(client, bookies).await;
+    probe_all(client, bookies, Question::Faults).await;
     verify(client.bookies().connections(), bookies, &[]).await;
 }
 
 /// Probes the registered bookies, and records the results in `bookies`.
-async fn probe_all(client: &Client, bookies: &mut Bookies) {
+pub(crate) async fn probe_all(client: &Client, bookies: &mut Bookies, question: Question) {
     let connections = client.bookies().connections();
-    join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
+    join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie, question))).await;
 }
 
 /// Returns the bookies that have to be asked about their replicas of a ledger.
@@ -335,13 +352,13 @@ pub(crate) async fn verify(
 
 /// Probes a bookie if it is registered, and records the result in `bookie`. Retries for a moment, because the bookie
 /// may be restarting, unless it has been silent for a moment already.
-pub(crate) async fn probe(connections: &Connections, bookie: &mut Bookie) {
+async fn probe(connections: &Connections, bookie: &mut Bookie, question: Question) {
     let began = Instant::now();
     let mut backoff = RECHECK_BACKOFF;
 
     // The registration does not change here, so the loop either never starts, or ends with a return.
     while let Some(registration) = bookie.registration() {
-        match crate::probe::run(connections, bookie.id, registration).await {
+        match crate::probe::run(connections, bookie.id, registration, question).await {
             Ok(result) => {
                 bookie.awaits_metastore =
                     result.faults.iter().any(|fault| fault == HISTORY_TIMED_OUT);
@@ -350,6 +367,7 @@ pub(crate) async fn probe(connections: &Connections, bookie: &mut Bookie) {
                 bookie.is_only_corrupt = result.is_only_corrupt;
                 bookie.has_mirror = result.has_mirror;
                 bookie.has_set_aside = result.has_set_aside;
+                bookie.exceptions = result.exceptions;
                 return;
             }
             Err(refusal) if refusal != silent() && began.elapsed() < LAG_MAX => {

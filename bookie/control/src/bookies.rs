@@ -13,6 +13,7 @@ use inkfast_catalog::incomplete::{
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_catalog::{Catalog, Registration};
+use inkfast_protocol::messages::Exceptions;
 use inkfast_protocol::{
     BookieId, LedgerId, LedgerMetadata, MetadataVersion, Refusal, VersionedLedger,
 };
@@ -55,11 +56,13 @@ pub struct Bookie {
     pub why_unregistered: Option<String>,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
+    /// What the bookie has reported about its ledgers. It is dropped if they are all read.
+    pub(crate) exceptions: Option<Exceptions>,
     /// Whether the metastore was too slow for the bookie to rule out a rollback. That is no fault of the bookie.
     pub(crate) awaits_metastore: bool,
     /// Whether an operator has given the bookie up, so that it can never start again.
     pub(crate) is_decommissioned: bool,
-    /// The repairs of its replicas that had failed at the time of the last scan.
+    /// The repairs of its replicas that have failed.
     pub(crate) failed_repairs: Option<FailedRepairs>,
     /// The version of the record of each of `ledgers`. Only an audit needs them, and frees them when it ends.
     record_versions: Vec<MetadataVersion>,
@@ -89,7 +92,7 @@ impl Bookies {
         let roster = catalog.roster().await?;
         let mut bookies = Vec::new();
         for (id, entry) in &roster.bookies {
-            let mut bookie = Bookie::new(*id, entry.clone(), BTreeMap::new());
+            let mut bookie = Bookie::read_without_replicas(catalog, *id, entry.clone()).await?;
             if !entry.is_running {
                 bookie.ledgers = Arc::new(catalog.ledgers_of(*id, None).await?);
             }
@@ -142,38 +145,6 @@ impl Bookies {
             }
         }
         Ok(())
-    }
-
-    /// Reads the roster again, and gives each bookie the replicas that it has in `self`. Responses are not kept.
-    pub(crate) async fn with_current_roster(&self, catalog: &Catalog) -> Result<Self, Error> {
-        let roster = catalog.roster().await?;
-        let mut bookies = Vec::new();
-        for (id, entry) in &roster.bookies {
-            let mut bookie = Bookie::new(*id, entry.clone(), BTreeMap::new());
-            if let Some(earlier) = self.get(*id) {
-                bookie.ledgers = Arc::clone(&earlier.ledgers);
-                bookie.incomplete = earlier.incomplete.clone();
-                bookie.failed_repairs.clone_from(&earlier.failed_repairs);
-            }
-            // A bookie that is down counts as harmless if it has no ledgers, so that must not be outdated.
-            if !entry.is_running && bookie.ledgers.is_empty() {
-                bookie = Bookie::read(catalog, *id, entry.clone()).await?;
-            } else if !entry.is_running && catalog.ledgers_of(*id, None).await?.is_empty() {
-                // A drain or a repair has moved all its ledgers since the scan.
-                bookie = Bookie::new(*id, entry.clone(), BTreeMap::new());
-            }
-            bookies.push(bookie);
-        }
-
-        // A bookie that only ledgers name has no cookie. It still counts as down.
-        for earlier in self.iter() {
-            if earlier.entry.cookie_version == 0 && !roster.bookies.contains_key(&earlier.id) {
-                let mut bookie = Bookie::new(earlier.id, RosterEntry::default(), BTreeMap::new());
-                bookie.ledgers = Arc::clone(&earlier.ledgers);
-                bookies.push(bookie);
-            }
-        }
-        Ok(Self::new(bookies, roster.repair))
     }
 
     pub(crate) fn new(mut bookies: Vec<Bookie>, repair: RepairSettings) -> Self {
@@ -232,7 +203,7 @@ impl Bookies {
         }
     }
 
-    /// Frees what only an audit needs. The bookies cannot be audited again.
+    /// Frees what only an audit needs. Another audit must read the replicas again.
     pub(crate) fn end_audit(&mut self) {
         for bookie in self.iter_mut() {
             bookie.record_versions = Vec::new();
@@ -352,6 +323,7 @@ impl Bookie {
             why_unregistered: None,
             failed_repairs: None,
             is_refilling: false,
+            exceptions: None,
             awaits_metastore: false,
             is_decommissioned: false,
             record_versions: Vec::new(),
@@ -364,15 +336,25 @@ impl Bookie {
 
     /// Reads the records of a bookie's replicas, a page at a time.
     async fn read(catalog: &Catalog, id: BookieId, entry: RosterEntry) -> Result<Self, Error> {
-        let mut bookie = Self::new(id, entry, BTreeMap::new());
-        if bookie.entry.is_drained && !bookie.entry.is_running {
-            bookie.is_decommissioned = catalog.is_decommissioned(id).await?;
-        }
+        let mut bookie = Self::read_without_replicas(catalog, id, entry).await?;
         bookie.read_replicas(catalog).await?;
         Ok(bookie)
     }
 
+    async fn read_without_replicas(
+        catalog: &Catalog,
+        id: BookieId,
+        entry: RosterEntry,
+    ) -> Result<Self, Error> {
+        let mut bookie = Self::new(id, entry, BTreeMap::new());
+        if bookie.entry.is_drained && !bookie.entry.is_running {
+            bookie.is_decommissioned = catalog.is_decommissioned(id).await?;
+        }
+        Ok(bookie)
+    }
+
     async fn read_replicas(&mut self, catalog: &Catalog) -> Result<(), Error> {
+        self.exceptions = None;
         let mut records = catalog.scan_replicas(self.id);
         while let Some((ledger, record)) = records.try_next().await? {
             self.add_replica(ledger, record);
@@ -388,6 +370,13 @@ impl Bookie {
         if let Some(missing) = record.missing {
             self.incomplete.insert(ledger, missing);
         }
+    }
+
+    /// Returns how many ledgers name the bookie, including those that a check of the health has not read.
+    pub fn ledger_count(&self) -> usize {
+        let reported = self.exceptions.as_ref().map_or(0, |exceptions| exceptions.ledger_count);
+        // The check may have read ledgers that are newer than the report.
+        usize::try_from(reported).unwrap_or(usize::MAX).max(self.ledgers.len())
     }
 
     /// Returns whether a ledger names the bookie.

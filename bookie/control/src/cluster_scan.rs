@@ -1,12 +1,11 @@
 //! A scan of a whole cluster: its health, and the size, write rate and lag of every log. The console and
 //! `inkfast log stats` both report from it. The console's JSON calls a scan a *survey*.
 //!
-//! A scan adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
-//! since the previous scan, so a record counts once, however many replicas it has.
+//! A scan reads all ledgers. Rates are their growth since the previous scan,
+//! so a record counts once, however many replicas it has.
 
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, FutureExt};
 use inkfast::internal::Permissions;
 use inkfast::internal::unix_time_ms;
 use inkfast::ledger::LedgerMetadata;
@@ -57,10 +56,6 @@ pub struct ClusterScan {
     pub cursors: Vec<CursorStats>,
     /// The sums over all ledgers and logs.
     pub totals: Totals,
-    /// How many logs have an unfinished restore from an archive.
-    pub restoring_logs: usize,
-    /// What a recheck needs of the logs.
-    takeovers: Logs,
 }
 
 impl MetadataScan {
@@ -80,7 +75,7 @@ impl MetadataScan {
             }
         };
 
-        let (health, logs) = Health::read_observing(client, store, &mut observe).await?;
+        let (health, logs) = Health::scan(client, store, &mut observe).await?;
         Ok(Self { health: Arc::new(health), ledgers, open, logs })
     }
 
@@ -90,7 +85,7 @@ impl MetadataScan {
         client: &Client,
         previous: Option<Arc<ClusterScan>>,
     ) -> Result<ClusterScan, Error> {
-        let Self { health, mut ledgers, open, mut logs } = self;
+        let Self { health, mut ledgers, open, logs } = self;
         let taken_at = Instant::now();
         let time_ms = unix_time_ms();
         let previous_ledgers = previous.as_ref().map(|previous| &previous.ledgers);
@@ -106,19 +101,7 @@ impl MetadataScan {
             let cursors = logs::cursors(&logs, &ledgers);
             let stats = logs::summarize(&logs, &ledgers, &rates, &health);
             let totals = Totals::new(&health, &ledgers, &stats, rates.total);
-            let restoring_logs = logs.restoring_count();
-            logs.keep_only_takeovers();
-            ClusterScan {
-                health,
-                taken_at,
-                time_ms,
-                ledgers,
-                logs: stats,
-                cursors,
-                totals,
-                restoring_logs,
-                takeovers: logs,
-            }
+            ClusterScan { health, taken_at, time_ms, ledgers, logs: stats, cursors, totals }
         };
         let interrupted = |error| Error::Invalid(format!("the scan was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(interrupted)
@@ -126,22 +109,6 @@ impl MetadataScan {
 }
 
 impl ClusterScan {
-    /// Asks all daemons again, and judges them by the ledgers and logs of this scan. The requests do not grow with
-    /// the number of ledgers.
-    pub fn recheck<'a>(
-        &'a self,
-        client: &'a Client,
-        store: &'a RemoteMetastore,
-    ) -> BoxFuture<'a, Result<Health, Error>> {
-        self.health.recheck(client, store, &self.takeovers).boxed()
-    }
-
-    /// Returns how many ledgers, replica records, logs and cursors the scan has read.
-    pub fn scanned_keys(&self) -> usize {
-        let replicas: usize = self.health.bookies.iter().map(|bookie| bookie.ledgers.len()).sum();
-        self.ledgers.count() + replicas + self.logs.len() + self.cursors.len()
-    }
-
     /// Returns the figures of a log.
     pub fn log(&self, name: &str) -> Option<&LogStats> {
         self.logs.binary_search_by(|log| log.log.as_str().cmp(name)).ok().map(|at| &self.logs[at])

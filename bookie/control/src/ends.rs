@@ -14,8 +14,6 @@ use inkfast_protocol::{
 use inkfast_wire::Frame;
 use parking_lot::Mutex;
 
-use crate::bookies::Bookies;
-
 /// A ledger that is not closed.
 #[derive(Clone, Debug)]
 pub struct OpenLedger {
@@ -79,13 +77,6 @@ impl OpenLedger {
     /// further ledgers with the same rule.
     pub(crate) const fn is_plain_and_unfenced(&self) -> bool {
         self.log.is_none() && !self.is_in_recovery
-    }
-
-    /// Returns whether the ledger has left a bookie since it was scanned: the bookie was removed, or is stopped and has
-    /// no ledgers. A recheck after a drain meets such ledgers. Only the next scan can tell where they are now.
-    pub(crate) fn is_outdated(&self, bookies: &Bookies) -> bool {
-        let has_left = |id: &BookieId| bookies.get(*id).is_none_or(|bookie| !bookie.is_in_use());
-        self.fragment.ensemble.iter().any(has_left)
     }
 
     /// Merges what the bookies have reported about this ledger. Returns none unless one has reported a length.

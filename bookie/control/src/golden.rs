@@ -26,7 +26,6 @@ use crate::planner::plans::{self, Targets};
 use crate::repair::due::{FailedTargets, Leaving, Outages, sort_by_urgency, urgency};
 use crate::retention::decision::{self, LogState};
 use crate::topology::Topology;
-use crate::unreadable::Unreadable;
 use crate::withdrawal::Assessment;
 use crate::writers::{self, Report};
 
@@ -38,18 +37,13 @@ test_each_path! { in "./bookie/control/testscripts" as control_does => run }
 
 fn run(script: &Path) {
     fastrand::seed(0);
-    let mut runner = Runner {
-        cluster: Cluster::default(),
-        scanned: None,
-        outages: Outages::default(),
-        now: Instant::now(),
-    };
+    let mut runner =
+        Runner { cluster: Cluster::default(), outages: Outages::default(), now: Instant::now() };
     goldenscript::run(&mut runner, script).unwrap();
 }
 
 struct Runner {
     cluster: Cluster,
-    scanned: Option<Unreadable>,
     outages: Outages,
     now: Instant,
 }
@@ -61,7 +55,6 @@ impl goldenscript::Runner for Runner {
         let lines = match command.name.as_str() {
             "status" => self.status(command),
             "blocked" => self.blocked(),
-            "scan" => self.scan(),
             "losses" => self.losses(command),
             "can-stop" => self.can_stop(command),
             "shown-writer" => self.shown_writer(command),
@@ -90,16 +83,9 @@ impl Runner {
         or("none", self.causes(0).blocked_logs.into_keys().collect())
     }
 
-    /// `scan`: keeps the unreadable ledgers. The later commands are then rechecks, which do not look for them again.
-    fn scan(&mut self) -> Vec<String> {
-        self.scanned = Some(self.cluster.unreadable());
-        Vec::new()
-    }
-
     fn causes(&self, now_ms: u64) -> Causes {
         let cluster = &self.cluster;
-        let current = cluster.unreadable();
-        let unreadable = self.scanned.as_ref().unwrap_or(&current);
+        let unreadable = &cluster.unreadable();
         let scanned = Scanned { logs: &cluster.logs(), open: &cluster.open(), unreadable };
         causes::find(&cluster.members, &cluster.bookies(), scanned, now_ms)
     }

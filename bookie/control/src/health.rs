@@ -7,11 +7,10 @@
 //!
 //! A replica counts as complete only on evidence. A bookie compares each closed ledger with its index, and records the
 //! result in the metastore. For all other replicas, the evaluation queries the bookies, and gives them 1.5 s to catch
-//! up. It therefore reads the metadata of all ledgers, and must be able to reach all bookies.
+//! up. It must therefore be able to reach all bookies.
 //!
-//! A monitor of a large cluster cannot repeat that scan often. In between, it makes a *recheck*, which asks all daemons
-//! again, and judges them by the ledgers and logs of the last scan. A recheck is no evidence that replicas are complete,
-//! so no command uses one.
+//! The evaluation reads all logs, but only the ledgers that can cause a finding: the `exceptions` that the bookies
+//! report, and all ledgers of a bookie that reports none. A *scan* reads all ledgers, and has the same result.
 //!
 //! An *obstacle* is the reason why a takeover of a log would fail.
 //!
@@ -20,9 +19,8 @@
 //! about a metastore that was rolled back replaces all others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use futures::future::{BoxFuture, FutureExt, join_all, try_join};
+use futures::future::{BoxFuture, FutureExt, join_all, try_join, try_join3};
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error};
 use inkfast_catalog::Catalog;
@@ -34,13 +32,13 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_text::shell::CommandLine;
 use tokio::time::Instant;
 
-use crate::audit::LedgerInLimbo;
+use crate::audit::{LedgerInLimbo, Scope};
 use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
-use crate::text::{NAMED_MAX, RECOVER_ABANDONED, Sample, subject, up_to};
+use crate::probe::Question;
+use crate::text::{NAMED_MAX, RECOVER_ABANDONED, Sample, up_to};
 use crate::topology::{Misplacement, Topology};
-use crate::unreadable::Unreadable;
 use crate::{audit, clocks, probe};
 
 use causes::{Causes, Scanned};
@@ -61,6 +59,7 @@ mod archive;
 mod blocked;
 pub(crate) mod causes;
 mod code;
+mod exceptions;
 mod failed_repairs;
 mod finding;
 pub(crate) mod losses;
@@ -82,20 +81,24 @@ pub struct Health {
     pub members: Members,
     /// The bookies.
     pub bookies: Bookies,
-    /// When the scan of the ledgers and logs began.
-    pub scanned_at: Instant,
+    /// When the evaluation began.
+    pub began: Instant,
+    /// How many ledgers it has read.
+    pub ledgers_read: usize,
+    /// How many ledgers, records of replicas, logs and cursors it has read.
+    pub keys_read: usize,
     /// The ledgers with a bookie that is not available or is missing entries.
     pub under_replicated: BTreeSet<LedgerId>,
     /// The ledgers with incomplete replicas, each with an upper bound on the missing bytes.
-    pub incomplete: Arc<BTreeMap<LedgerId, u64>>,
+    pub incomplete: BTreeMap<LedgerId, u64>,
     /// For each open ledger, an entry above all that were confirmed before the evaluation.
     pub open_ends: BTreeMap<LedgerId, EntryId>,
-    /// The open ledgers, with their writers at the time of the scan.
-    pub open: Arc<OpenLedgers>,
+    /// The open ledgers, with their writers.
+    pub open: OpenLedgers,
     /// The ledgers that cannot be read, recovered or written now.
     pub unavailable: Unavailable,
     /// The ledgers whose replicas are in the wrong racks or group.
-    pub misplaced: Arc<BTreeMap<LedgerId, Misplacement>>,
+    pub misplaced: BTreeMap<LedgerId, Misplacement>,
     /// The logs that could not be taken over now, each with the reason.
     pub blocked_logs: BTreeMap<String, Obstacle>,
     /// The bookies that have not registered since the metastore was restored from a backup.
@@ -106,18 +109,19 @@ pub struct Health {
     pub archived_logs: Vec<ArchivedLog>,
     /// How long the records of those have waited for the archiver.
     pub archive_lag: Option<ArchiveLag>,
+    /// How many logs have an unfinished restore from an archive.
+    pub restoring_logs: usize,
     /// The rebalances that are running.
     pub rebalances: Vec<RebalanceProgress>,
     /// What needs attention, the most severe first.
     pub findings: Vec<Finding>,
-    /// The open ledgers whose end no recovery can decide.
-    lost_ends: BTreeSet<LedgerId>,
-    /// The closed ledgers with an entry that no bookie has.
-    lost_entries: BTreeSet<LedgerId>,
-    /// The ledgers that were unreadable at the time of the scan.
-    unreadable: Arc<Unreadable>,
-    /// The findings that only another scan can change.
-    scan_findings: Vec<Finding>,
+}
+
+/// The ledgers that an evaluation has read, and what their audit has found.
+struct Audited<'a> {
+    ledger_count: usize,
+    misplaced: misplaced::Search<'a>,
+    found: audit::Findings,
 }
 
 impl Health {
@@ -127,194 +131,110 @@ impl Health {
         client: &'a Client,
         store: &'a RemoteMetastore,
     ) -> BoxFuture<'a, Result<Self, Error>> {
-        async move { Ok(Self::read_observing(client, store, &mut |_| {}).await?.0) }.boxed()
+        // The future is boxed, so that it is compiled only once.
+        Box::pin(async move {
+            let catalog = client.catalog();
+            let began = Instant::now();
+            // If the metastore is electing a leader, these reads wait for it. We ask the members only afterwards, so that
+            // a short election is not reported as a problem.
+            let in_use = async { Ok(catalog.bookies_with_ledgers().await?) };
+            let (mut bookies, mut logs, in_use) =
+                try_join3(Bookies::read_roster(catalog), Logs::read(catalog), in_use).await?;
+            let roster = bookies.roster();
+            let topology = Topology::expected(&roster);
+
+            let (responses, audited) = tokio::join!(
+                Responses::read(client, store, &roster),
+                Audited::of_exceptions(client, &mut bookies, &mut logs, &topology, &in_use),
+            );
+            Self::judge(client, began, bookies, &logs, audited?, responses?).boxed().await
+        })
     }
 
-    /// Like [`read`](Self::read), but shows `observe` every ledger, and also returns the logs.
-    pub fn read_observing<'a>(
+    /// Like [`read`](Self::read), but reads every ledger, and shows it to `observe`. Also returns the logs.
+    pub fn scan<'a>(
         client: &'a Client,
         store: &'a RemoteMetastore,
         observe: &'a mut (dyn FnMut(&LedgerMetadata) + Send),
     ) -> BoxFuture<'a, Result<(Self, Logs), Error>> {
-        // The future is boxed, so that it is compiled only once.
-        Self::evaluate(client, store, observe).boxed()
+        Box::pin(async move {
+            let catalog = client.catalog();
+            let began = Instant::now();
+            let (mut bookies, mut logs) =
+                try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
+            let roster = bookies.roster();
+            let topology = Topology::expected(&roster);
+
+            let (responses, audited) =
+                tokio::join!(Responses::read(client, store, &roster), async {
+                    audit::probe_all(client, &mut bookies, Question::Faults).await;
+                    Audited::read(client, &mut bookies, &mut logs, &topology, Scope::All, observe)
+                        .await
+                });
+            let health =
+                Self::judge(client, began, bookies, &logs, audited?, responses?).boxed().await?;
+            Ok((health, logs))
+        })
     }
 
-    /// Returns whether all findings are warnings. Then every entry that was confirmed before the scan is on
+    /// Returns whether all findings are warnings. Then every entry that was confirmed before the evaluation is on
     /// all bookies of its write set, and every log that is not sealed can be taken over.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity != Severity::Unhealthy)
     }
 
-    /// Reads the metadata, asks all daemons, and collects the findings of each check.
-    async fn evaluate(
-        client: &Client,
-        store: &RemoteMetastore,
-        observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
-    ) -> Result<(Self, Logs), Error> {
-        let catalog = client.catalog();
-        let scanned_at = Instant::now();
-        // If the metastore is electing a leader, these reads wait for it. We ask the members only afterwards, so that a
-        // short election is not reported as a problem.
-        let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
-        let roster = bookies.roster();
-
-        // The audit scans all ledgers once. The other checks, and the caller's `observe`, share that scan.
-        let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
-        let mut observe_all = |ledger: &LedgerMetadata| {
-            misplaced.observe(ledger);
-            logs.observe(ledger);
-            observe(ledger);
-        };
-
-        let (responses, audited) = tokio::join!(
-            Responses::read(client, store, &roster),
-            audit::run(client, &mut bookies, &mut observe_all),
-        );
-        let audit::Findings { open_ends, open, unreadable, possibly_lost, mut in_limbo, .. } =
-            audited?;
-        let (members, responses) = responses?;
-        failed_repairs::note(&mut bookies, &catalog.intents().await?);
-
-        lost_ends::retain_lost(&mut in_limbo, &bookies);
-        let lost_ends = in_limbo.iter().map(|ledger| ledger.reported.metadata.ledger).collect();
-
-        let losses = losses::find(&possibly_lost, &bookies);
-        let mut scan_findings = losses::findings(&losses, &logs);
-        // No writer can save a ledger that has lost entries, so that finding replaces the one about its end.
-        let has_entries = |it: &&LedgerInLimbo| !losses.contains(it.reported.metadata.ledger);
-        scan_findings.extend(lost_ends::findings(in_limbo.iter().filter(has_entries)));
-        scan_findings.extend(of_incomplete(catalog, &bookies, &losses, &lost_ends, &open).await);
-        scan_findings.extend(misplaced.findings());
-        scan_findings.extend(warnings::of_logs(&logs));
-        scan_findings.extend(warnings::of_restores(&logs, &open_ends));
-
-        let archived_logs = logs.archived(&open_ends);
-        let archive_lag = ArchiveLag::read(client, &logs, &archived_logs).await;
-        scan_findings.extend(archive_lag.iter().filter_map(ArchiveLag::warning));
-
-        let mut health = Self {
-            incomplete: Arc::new(bookies.incomplete(|_| true)),
-            open_ends,
-            open: Arc::new(open),
-            misplaced: Arc::new(misplaced.ledgers),
-            missing_since_restore: catalog.blocking_since_restore().await?,
-            archived_logs,
-            archive_lag,
-            lost_ends,
-            lost_entries: losses.proven().collect(),
-            unreadable: Arc::new(unreadable),
-            scan_findings,
-            ..Self::new(members, bookies, scanned_at)
-        };
-        health.judge(catalog, &logs, responses).await?;
-        Ok((health, logs))
-    }
-
-    /// Asks all daemons again, and judges them by the scan that has returned `self` and `logs`.
-    pub async fn recheck(
-        &self,
-        client: &Client,
-        store: &RemoteMetastore,
-        logs: &Logs,
-    ) -> Result<Self, Error> {
-        let mut bookies = self.bookies.with_current_roster(client.catalog()).await?;
-        let (members, responses) = ask_daemons(client, store, &mut bookies).await?;
-
-        let mut scan_findings = self.scan_findings.clone();
-        scan_findings.extend(of_returned(&self.bookies, &bookies));
-        let mut health = Self {
-            incomplete: Arc::clone(&self.incomplete),
-            open_ends: self.open_ends.clone(),
-            open: Arc::clone(&self.open),
-            misplaced: Arc::clone(&self.misplaced),
-            missing_since_restore: self.missing_since_restore.clone(),
-            archived_logs: self.archived_logs.clone(),
-            archive_lag: self.archive_lag.clone(),
-            lost_ends: self.lost_ends.clone(),
-            lost_entries: self.lost_entries.clone(),
-            unreadable: Arc::clone(&self.unreadable),
-            scan_findings,
-            ..Self::new(members, bookies, self.scanned_at)
-        };
-        health.judge(client.catalog(), logs, responses).await?;
-        Ok(health)
-    }
-
-    /// Judges only the daemons, for a monitor whose first scan has not ended. The result can show that the cluster is
-    /// unhealthy, but not that it is healthy. Its numbers of ledgers and logs are only lower bounds.
-    pub fn read_daemons<'a>(
-        client: &'a Client,
-        store: &'a RemoteMetastore,
-    ) -> BoxFuture<'a, Result<Self, Error>> {
-        Box::pin(async move {
-            let mut bookies = Bookies::read_roster(client.catalog()).await?;
-            let (members, responses) = ask_daemons(client, store, &mut bookies).await?;
-            let mut health = Self::new(members, bookies, Instant::now());
-            health.judge(client.catalog(), &Logs::default(), responses).await?;
-            Ok(health)
-        })
-    }
-
-    /// Begins with the daemons. The caller adds the results of a scan, and `judge` the rest.
-    fn new(members: Members, bookies: Bookies, scanned_at: Instant) -> Self {
-        Self {
-            members,
-            under_replicated: bookies.iter().flat_map(Bookie::lacking).collect(),
-            bookies,
-            scanned_at,
-            incomplete: Arc::default(),
-            open_ends: BTreeMap::new(),
-            open: Arc::default(),
-            unavailable: Unavailable::default(),
-            misplaced: Arc::default(),
-            blocked_logs: BTreeMap::new(),
-            missing_since_restore: BTreeSet::new(),
-            first_ledger: 0,
-            archived_logs: Vec::new(),
-            archive_lag: None,
-            rebalances: Vec::new(),
-            findings: Vec::new(),
-            lost_ends: BTreeSet::new(),
-            lost_entries: BTreeSet::new(),
-            unreadable: Arc::default(),
-            scan_findings: Vec::new(),
-        }
-    }
-
-    /// Sets the findings and what is unavailable, and reads the few keys that concern the whole cluster.
+    /// Collects the findings of each check, and reads the few keys that concern the whole cluster.
     async fn judge(
-        &mut self,
-        catalog: &Catalog,
+        client: &Client,
+        began: Instant,
+        mut bookies: Bookies,
         logs: &Logs,
-        responses: Responses,
-    ) -> Result<(), Error> {
-        let Responses { loads, mut why_unregistered } = responses;
-        for bookie in self.bookies.iter_mut() {
+        Audited { ledger_count, misplaced, found }: Audited<'_>,
+        Responses { members, loads, mut why_unregistered }: Responses,
+    ) -> Result<Self, Error> {
+        let catalog = client.catalog();
+        let audit::Findings { open_ends, open, unreadable, possibly_lost, mut in_limbo, .. } =
+            found;
+        failed_repairs::note(&mut bookies, &catalog.intents().await?);
+        for bookie in bookies.iter_mut() {
             bookie.why_unregistered = why_unregistered.remove(&bookie.id);
         }
 
-        let bookies = &self.bookies;
-        let scanned = Scanned { logs, open: &self.open, unreadable: &self.unreadable };
+        let scanned = Scanned { logs, open: &open, unreadable: &unreadable };
         let Causes { findings: causes, mut blocked_logs, mut unavailable } =
-            causes::find(&self.members, bookies, scanned, unix_time_ms());
+            causes::find(&members, &bookies, scanned, unix_time_ms());
 
         // A roster does not show what the bookies have lost.
-        unavailable.unreadable.extend(&self.lost_entries);
-        unavailable.unrecoverable.extend(&self.lost_ends);
+        let losses = losses::find(&possibly_lost, &bookies);
+        lost_ends::retain_lost(&mut in_limbo, &bookies);
+        let lost_ends = BTreeSet::from_iter(in_limbo.iter().map(|it| it.reported.metadata.ledger));
+        unavailable.unreadable.extend(losses.proven());
+        unavailable.unrecoverable.extend(&lost_ends);
         for (name, takeover) in logs.takeovers() {
-            if takeover.open.is_some_and(|open| self.lost_ends.contains(&open.id)) {
+            if takeover.open.is_some_and(|open| lost_ends.contains(&open.id)) {
                 blocked_logs.insert(name.to_owned(), Obstacle::LostEnd);
             }
         }
 
-        let mut findings = Vec::from_iter(recovery::of_missing(&self.missing_since_restore));
+        let missing_since_restore = catalog.blocking_since_restore().await?;
+        let archived_logs = logs.archived(&open_ends);
+        let archive_lag = ArchiveLag::read(client, logs, &archived_logs).await;
+
+        let mut findings = Vec::from_iter(recovery::of_missing(&missing_since_restore));
         findings.extend(causes);
-        findings.extend_from_slice(&self.scan_findings);
+        findings.extend(losses::findings(&losses, logs));
+        // No writer can save a ledger that has lost entries, so that finding replaces the one about its end.
+        let has_entries = |it: &&LedgerInLimbo| !losses.contains(it.reported.metadata.ledger);
+        findings.extend(lost_ends::findings(in_limbo.iter().filter(has_entries)));
+        findings.extend(of_incomplete(catalog, &bookies, &losses, &lost_ends, &open).await);
+        findings.extend(misplaced.findings());
+        findings.extend(warnings::of_logs(logs));
+        findings.extend(warnings::of_restores(logs, &open_ends));
+        findings.extend(archive_lag.iter().filter_map(ArchiveLag::warning));
         findings.extend(warnings::of_clocks(&clocks::readings(&bookies.roster(), &loads)));
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
-        findings.extend(recovery::of_backup(bookies, logs));
-        findings.extend(recovery::of_doubt(bookies, logs));
+        findings.extend(recovery::of_backup(&bookies, logs));
+        findings.extend(recovery::of_doubt(&bookies, logs));
 
         // We read the history last, because a probe makes a bookie report a rollback to the metastore.
         let history = catalog.history().await?;
@@ -322,19 +242,86 @@ impl Health {
             // The other findings rest on outdated metadata, so their advice could be wrong.
             findings = vec![rollback];
         }
-
         findings.sort_by_key(|finding| finding.severity);
-        self.findings = findings;
-        self.blocked_logs = blocked_logs;
-        self.unavailable = unavailable;
-        self.first_ledger = history.point().first_ledger;
-        self.rebalances = catalog.rebalances().await?;
-        Ok(())
+
+        let replica_count: usize = bookies.iter().map(|bookie| bookie.ledgers.len()).sum();
+        Ok(Self {
+            members,
+            began,
+            ledgers_read: ledger_count,
+            keys_read: ledger_count + replica_count + logs.key_count(),
+            under_replicated: bookies.iter().flat_map(Bookie::lacking).collect(),
+            incomplete: bookies.incomplete(|_| true),
+            bookies,
+            open_ends,
+            open,
+            unavailable,
+            misplaced: misplaced.ledgers,
+            blocked_logs,
+            missing_since_restore,
+            first_ledger: history.point().first_ledger,
+            archived_logs,
+            archive_lag,
+            restoring_logs: logs.restoring_count(),
+            rebalances: catalog.rebalances().await?,
+            findings,
+        })
     }
 }
 
-/// What the bookies have responded outside the audit.
+impl<'a> Audited<'a> {
+    /// Probes the bookies, and audits the ledgers that can cause a finding. `in_use` has the bookies with any ledger.
+    async fn of_exceptions(
+        client: &Client,
+        bookies: &mut Bookies,
+        logs: &mut Logs,
+        topology: &'a Topology,
+        in_use: &BTreeSet<BookieId>,
+    ) -> Result<Self, Error> {
+        audit::probe_all(client, bookies, Question::FaultsAndExceptions).await;
+        let mut ledgers = BTreeSet::from_iter(exceptions::reported(bookies));
+        ledgers.extend(logs.segments_with_rules());
+        ledgers.extend(logs.segments_to_count());
+
+        // A bookie that fails during the audit becomes unknown, and the audit is repeated with its ledgers. No bookie
+        // becomes known again, so this ends.
+        let mut unknown = exceptions::unknown_bookies(bookies, in_use, topology);
+        loop {
+            let scope = Scope::Selected { all_of: unknown.clone(), ledgers: ledgers.clone() };
+            let audited = Self::read(client, bookies, logs, topology, scope, &mut |_| {}).await?;
+            let unknown_now = exceptions::unknown_bookies(bookies, in_use, topology);
+            if unknown_now.is_subset(&unknown) {
+                return Ok(audited);
+            }
+            unknown = unknown_now;
+        }
+    }
+
+    /// Audits the ledgers of a scope. The other checks, and the caller's `observe`, share the audit's reads.
+    async fn read(
+        client: &Client,
+        bookies: &mut Bookies,
+        logs: &mut Logs,
+        topology: &'a Topology,
+        scope: Scope,
+        observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
+    ) -> Result<Self, Error> {
+        let mut ledger_count = 0;
+        let mut misplaced = misplaced::Search::new(topology);
+        let mut observe_all = |ledger: &LedgerMetadata| {
+            ledger_count += 1;
+            misplaced.observe(ledger);
+            logs.observe(ledger);
+            observe(ledger);
+        };
+        let found = audit::run_on(client, bookies, scope, &mut observe_all).boxed().await?;
+        Ok(Self { ledger_count, misplaced, found })
+    }
+}
+
+/// What the daemons have responded outside the audit.
 struct Responses {
+    members: Members,
     loads: BTreeMap<BookieId, Load>,
     why_unregistered: BTreeMap<BookieId, String>,
 }
@@ -345,48 +332,14 @@ impl Responses {
         client: &Client,
         store: &RemoteMetastore,
         roster: &Roster,
-    ) -> Result<(Members, Self), Error> {
+    ) -> Result<Self, Error> {
         let (members, loads, why_unregistered) = tokio::join!(
             Members::read(store),
             clocks::loads(client, roster),
             ask_unregistered(client, roster),
         );
-        Ok((members?, Self { loads, why_unregistered }))
+        Ok(Self { members: members?, loads, why_unregistered })
     }
-}
-
-/// Asks all daemons about themselves, and records in `bookies` which of them respond.
-async fn ask_daemons(
-    client: &Client,
-    store: &RemoteMetastore,
-    bookies: &mut Bookies,
-) -> Result<(Members, Responses), Error> {
-    let roster = bookies.roster();
-    let (responses, ()) = tokio::join!(
-        Responses::read(client, store, &roster),
-        audit::without_ledgers(client, bookies),
-    );
-    responses
-}
-
-/// Warns of the bookies that are up now, but were down when their replicas were to be checked.
-fn of_returned(scanned: &Bookies, now: &Bookies) -> Option<Finding> {
-    let mut returned = Vec::new();
-    for bookie in now.iter() {
-        let was_down = scanned.get(bookie.id).is_some_and(Bookie::is_down);
-        if was_down && !bookie.is_down() && !bookie.ledgers.is_empty() {
-            returned.push(bookie.name());
-        }
-    }
-    if returned.is_empty() {
-        return None;
-    }
-    let text = format!(
-        "{} up again, but may still be missing entries: wait for the next scan of the ledgers, or run \
-         `inkfast status`",
-        subject("bookie", &returned)
-    );
-    Some(Finding::warning(Code::BookieReturned, text))
 }
 
 /// Returns why each bookie that responds at its last address is not registered.

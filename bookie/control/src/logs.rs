@@ -65,8 +65,8 @@ impl ArchivedLog {
 }
 
 impl Logs {
-    /// Scans the logs, their options and their cursors. Afterwards, [`observe`](Self::observe) must see all ledgers in
-    /// the order of their ids.
+    /// Scans the logs, their options and their cursors. Afterwards, [`observe`](Self::observe) must see ledgers in the
+    /// order of their ids: the open ones, and those that the caller's questions depend on.
     pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
         let logs = catalog.scan_logs().try_collect::<Vec<_>>();
         let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
@@ -104,6 +104,22 @@ impl Logs {
         let without_rule =
             self.0.values().filter(|log| log.stored.is_none() && !log.metadata.sealed);
         without_rule.map(|log| log.metadata.last().ledger)
+    }
+
+    /// Returns the segments whose sizes [`archived`](Self::archived) and [`restoring`](Self::restoring) need: those that
+    /// are not archived yet, and the last ones.
+    pub(crate) fn segments_to_count(&self) -> Vec<LedgerId> {
+        let mut ledgers = Vec::new();
+        for (name, LiveLog { metadata, .. }) in &self.0 {
+            if let Some(position) = self.archived_before(name) {
+                // The log may have been trimmed beyond the cursor.
+                let unarchived = &metadata.segments[metadata.segment_of(position).unwrap_or(0)..];
+                ledgers.extend(unarchived.iter().map(|segment| segment.ledger));
+            } else if metadata.restoring.is_some() {
+                ledgers.push(metadata.last().ledger);
+            }
+        }
+        ledgers
     }
 
     /// Records what a scanned ledger says about its log. The ledger may be a segment that began after the log was read.
@@ -148,18 +164,6 @@ impl Logs {
         if topology.can_follow(&regrouped) { Some(regrouped) } else { None }
     }
 
-    /// Frees the cursors and the earlier segments, which a recheck of the health does not need.
-    pub fn keep_only_takeovers(&mut self) {
-        for log in self.0.values_mut() {
-            log.cursors = Vec::new();
-            // A takeover fails if the log is full, which only its segments show.
-            if log.metadata.segments.len() < SEGMENTS_MAX {
-                log.metadata.segments = log.metadata.segments.last().copied().into_iter().collect();
-                log.counts = vec![log.last_count];
-            }
-        }
-    }
-
     /// Returns the position of a segment's first record.
     pub(crate) fn first_position(&self, log: &str, ledger: LedgerId) -> Option<u64> {
         Some(self.0.get(log)?.metadata.link_of(ledger)?.segment.first)
@@ -169,6 +173,11 @@ impl Logs {
     pub(crate) fn segment_at(&self, log: &str, position: u64) -> Option<Segment> {
         let log = &self.0.get(log)?.metadata;
         Some(log.segments[log.segment_of(position).unwrap_or(0)])
+    }
+
+    /// Returns the number of logs and cursors.
+    pub(crate) fn key_count(&self) -> usize {
+        self.0.values().map(|log| 1 + log.cursors.len()).sum()
     }
 
     /// Returns the name and the metadata of each log.
@@ -213,7 +222,7 @@ impl Logs {
     }
 
     /// Returns the number of logs whose restore from an archive has not ended.
-    pub fn restoring_count(&self) -> usize {
+    pub(crate) fn restoring_count(&self) -> usize {
         self.0.values().filter(|log| log.metadata.restoring.is_some()).count()
     }
 

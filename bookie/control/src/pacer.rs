@@ -10,10 +10,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A member's scan for the health of all ledgers. The unit is a key of about 100 bytes, so scans average 0.35 MB/s.
-pub const HEALTH: ScanPacer = ScanPacer::per_unit(Duration::from_micros(300));
+/// A daemon's check of the cluster's health. The unit is a key of about 100 bytes, so checks average at most 2.5 MB/s.
+pub const HEALTH: ScanPacer = ScanPacer::per_unit(Duration::from_micros(40));
 
-/// The console's samples of the cluster while a page is open. The unit is a ledger, and a bookie counts as
+/// A daemon's scan of all ledgers, for the totals and lists of its console. The unit is the same, so scans average
+/// 0.35 MB/s.
+pub const TOTALS: ScanPacer = ScanPacer::per_unit(Duration::from_micros(300));
+
+/// The console's samples of the cluster while a page is open. The unit is a ledger that is read, and a bookie counts as
 /// [`CONSOLE_LEDGERS_PER_BOOKIE`].
 pub const CONSOLE: ScanPacer = ScanPacer::per_unit(Duration::from_millis(1))
     .at_least(Duration::from_secs(2))
@@ -107,7 +111,7 @@ mod tests {
 
     #[test]
     fn large_clusters_have_longer_intervals() {
-        assert_eq!(HEALTH.interval(4_000_000), Duration::from_secs(20 * 60));
+        assert_eq!(TOTALS.interval(4_000_000), Duration::from_secs(20 * 60));
         assert_eq!(PLACEMENT.interval(1_000_000).as_secs() / 60, 33);
         assert_eq!(READINESS.interval(30_000), Duration::from_secs(3));
     }

@@ -12,6 +12,13 @@ use tokio::time::{Duration, timeout};
 /// How long a bookie that is not registered has to accept a connection. It is usually down.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// What a bookie is asked about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Question {
+    Faults,
+    FaultsAndExceptions,
+}
+
 /// Has a bookie test its disks and verify the metastore's history, and returns why its replicas may be unavailable.
 ///
 /// Makes a new connection, as a new client would: an existing one proves nothing about the bookie's present
@@ -20,9 +27,11 @@ pub(crate) async fn run(
     connections: &Connections,
     bookie: BookieId,
     registration: &Registration,
+    question: Question,
 ) -> Result<ProbeResult, Refusal> {
     let connection = connections.connect_anew(bookie, registration).await?;
-    ask(connections, connection, Probe { verifies_history: true }).await
+    let lists_exceptions = question == Question::FaultsAndExceptions;
+    ask(connections, connection, Probe { verifies_history: true, lists_exceptions }).await
 }
 
 /// Sends a probe on a connection, and closes the connection afterwards.

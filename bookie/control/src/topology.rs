@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use inkfast::placement::{Candidate, Cost, Rule, Site, ensemble};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{BookieId, Fragment, LedgerMetadata, Placement};
+use siphasher::sip::SipHasher13;
 
 /// The sites of a cluster's bookies. It ignores their hosts, which guide each choice of a bookie but cause no move.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,21 @@ pub enum Misplacement {
     Violation,
     /// It has the default rule, or satisfies its own, but other bookies would be better.
     Improvable,
+}
+
+/// All that the placement of a ledger is judged by.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct Layout {
+    rule: Rule,
+    ensembles: Box<[Vec<BookieId>]>,
+}
+
+impl Layout {
+    /// Returns the layout of a ledger.
+    pub fn of(metadata: &LedgerMetadata) -> Self {
+        let ensembles = metadata.fragments.iter().map(|fragment| fragment.ensemble.clone());
+        Self { rule: Rule::of(metadata), ensembles: ensembles.collect() }
+    }
 }
 
 impl Topology {
@@ -62,6 +78,23 @@ impl Topology {
         )
     }
 
+    /// Returns a number by which two processes can tell whether they judge ledgers alike.
+    pub fn digest(&self) -> u64 {
+        let mut bytes = Vec::new();
+        for (bookie, site) in &self.sites {
+            let is_target = self.targets.get(site).is_some_and(|targets| targets.contains(bookie));
+            bytes.extend(bookie.0.as_bytes());
+            bytes.push(u8::from(is_target));
+            for label in [&site.rack, &site.group] {
+                bytes.push(u8::from(label.is_some()));
+                bytes.extend(label.as_deref().unwrap_or_default().as_bytes());
+                // This byte ends the label, because UTF-8 never has it.
+                bytes.push(0xff);
+            }
+        }
+        SipHasher13::new().hash(&bytes)
+    }
+
     /// Returns whether a fragment has more replicas on the leaving bookies than there are other bookies to move them to.
     pub(crate) fn has_no_target(&self, metadata: &LedgerMetadata, leaving: &[BookieId]) -> bool {
         let rule = Rule::of(metadata);
@@ -87,18 +120,23 @@ impl Topology {
     /// Returns what is wrong with the placement of a ledger.
     pub fn misplacement(&self, metadata: &LedgerMetadata) -> Option<Misplacement> {
         let rule = Rule::of(metadata);
-        metadata.fragments.iter().filter_map(|fragment| self.judge(rule, fragment)).min()
+        metadata.fragments.iter().filter_map(|fragment| self.judge(rule, &fragment.ensemble)).min()
+    }
+
+    /// Returns whether the ledgers with a layout have a [`misplacement`](Self::misplacement).
+    pub fn is_misplaced(&self, layout: &Layout) -> bool {
+        layout.ensembles.iter().any(|ensemble| self.judge(layout.rule, ensemble).is_some())
     }
 
     /// Returns whether the bookies of a fragment are known, and moving replicas would improve it.
     pub(crate) fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
         let rule = Rule::of(metadata);
-        let sites = self.sites_of(fragment);
+        let sites = self.sites_of(&fragment.ensemble);
         if sites.iter().any(Option::is_none) {
             return false;
         }
 
-        if self.has_move(rule, fragment) {
+        if self.has_move(rule, &fragment.ensemble) {
             return true;
         }
 
@@ -133,8 +171,8 @@ impl Topology {
         let rule = Rule::of(metadata);
         let harm = |fragment: &Fragment| {
             let place = fragment.ensemble.iter().position(|member| *member == bookie)?;
-            let sites = self.sites_of(fragment);
-            let spare_sites = self.spares(fragment).filter(|site| rule.admits(site));
+            let sites = self.sites_of(&fragment.ensemble);
+            let spare_sites = self.spares(&fragment.ensemble).filter(|site| rule.admits(site));
 
             // A lower cost is a better placement, so the replica would move to the spare with the lowest.
             let cost_before = rule.cost(&sites);
@@ -161,31 +199,30 @@ impl Topology {
         metadata.fragments.iter().filter_map(harm).min()
     }
 
-    /// Returns what is wrong with a fragment. Breaking the default rule, which nobody requested, is only improvable.
-    fn judge(&self, rule: Rule, fragment: &Fragment) -> Option<Misplacement> {
-        match rule.cost(&self.sites_of(fragment)).violations {
-            0 => self.has_move(rule, fragment).then_some(Misplacement::Improvable),
+    /// Returns what is wrong with an ensemble. Breaking the default rule, which nobody requested, is only improvable.
+    fn judge(&self, rule: Rule, ensemble: &[BookieId]) -> Option<Misplacement> {
+        match rule.cost(&self.sites_of(ensemble)).violations {
+            0 => self.has_move(rule, ensemble).then_some(Misplacement::Improvable),
             _ if rule.placement == Placement::default() => Some(Misplacement::Improvable),
             _ => Some(Misplacement::Violation),
         }
     }
 
-    /// Returns whether moving one replica to a spare bookie would improve a fragment's placement.
-    fn has_move(&self, rule: Rule, fragment: &Fragment) -> bool {
-        let sites = self.sites_of(fragment);
+    /// Returns whether moving one replica to a spare bookie would improve an ensemble.
+    fn has_move(&self, rule: Rule, ensemble: &[BookieId]) -> bool {
+        let sites = self.sites_of(ensemble);
         let improves =
             |site| (0..sites.len()).any(|place| rule.improved(&sites, place, site).is_some());
-        rule.cost(&sites) != Cost::default() && self.spares(fragment).any(improves)
+        rule.cost(&sites) != Cost::default() && self.spares(ensemble).any(improves)
     }
 
-    fn sites_of(&self, fragment: &Fragment) -> Vec<Option<&Site>> {
-        fragment.ensemble.iter().map(|bookie| self.sites.get(bookie)).collect()
+    fn sites_of(&self, ensemble: &[BookieId]) -> Vec<Option<&Site>> {
+        ensemble.iter().map(|bookie| self.sites.get(bookie)).collect()
     }
 
-    /// Returns the sites that have a target outside a fragment's ensemble.
-    fn spares(&self, fragment: &Fragment) -> impl Iterator<Item = &Site> {
-        let has_spare =
-            |bookies: &[BookieId]| bookies.iter().any(|it| !fragment.ensemble.contains(it));
+    /// Returns the sites that have a target outside an ensemble.
+    fn spares(&self, ensemble: &[BookieId]) -> impl Iterator<Item = &Site> {
+        let has_spare = |bookies: &[BookieId]| bookies.iter().any(|it| !ensemble.contains(it));
         self.targets.iter().filter(move |(_, bookies)| has_spare(bookies)).map(|(site, _)| site)
     }
 }

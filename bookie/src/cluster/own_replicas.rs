@@ -16,7 +16,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use inkfast::{Client, Error};
 use inkfast_catalog::history::HistoryPoint;
-use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord, UnverifiedReplica};
+use inkfast_catalog::incomplete::{MissingEntries, RecordedReplica, ReplicaRecord};
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
 use inkfast_protocol::{
@@ -28,6 +28,7 @@ use uuid::Uuid;
 
 use super::fetch::{Fetcher, RANGE_BYTES, next_missing, not_examined, range_bytes};
 use super::history::HistoryCheck;
+use super::inventory::Inventory;
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::service::writers::Writers;
 use crate::store::{LocatedRun, ReadOptions, Store, into_runs, next_read};
@@ -51,6 +52,7 @@ pub(crate) struct OwnReplicas {
     pub(crate) directories: LedgerDirectories,
     pub(crate) writers: Writers,
     pub(crate) history: HistoryCheck,
+    pub(crate) inventory: Inventory,
 }
 
 /// What the completion of a replica has achieved.
@@ -182,9 +184,9 @@ impl OwnReplicas {
 
     /// Records those replicas of closed ledgers as complete that have all their entries. They share the queries of the
     /// index, and the transactions. Returns the other ledgers, which the caller must [complete](Self::complete).
-    pub(super) async fn verify_closed(&self, replicas: &[UnverifiedReplica]) -> Vec<LedgerId> {
+    pub(super) async fn verify_closed(&self, replicas: &[RecordedReplica]) -> Vec<LedgerId> {
         let mut to_compare = Vec::new();
-        for UnverifiedReplica { ledger, .. } in replicas {
+        for RecordedReplica { ledger, .. } in replicas {
             assert!(ledger.value.entry_count().is_some(), "the ledger is not closed");
             to_compare.push(((&ledger.value).into(), ledger.value.replica(self.bookie)));
         }
@@ -195,7 +197,7 @@ impl OwnReplicas {
         let mut remaining = Vec::new();
         let mut complete = Vec::new();
         let mut commits = Vec::new();
-        for (UnverifiedReplica { ledger, record }, progress) in replicas.iter().zip(compared) {
+        for (RecordedReplica { ledger, record }, progress) in replicas.iter().zip(compared) {
             if progress.is_some_and(|progress| progress.complete_below == EntryId::MAX) {
                 complete.push(ledger.value.ledger);
                 let version = record.version;

@@ -1,6 +1,6 @@
 //! Decides when the bookie [completes](super::own_replicas) each of its replicas.
 //!
-//! * A closed ledger is checked once after each change of its metadata.
+//! * A closed ledger is checked once after each change of its metadata. The [inventory](super::inventory) has the changes.
 //! * An open ledger is checked whenever its writer resumes here: the writer sends all later entries. While the
 //!   writer is not connected, the bookie asks the others from time to time how far the ledger has got.
 //! * After a start, a [listing](super::replica_listing) runs beside the checks, and reports the replicas that need one.
@@ -11,25 +11,22 @@
 //! makes the checks that are due. It looks only at the pending ledgers that are *awake*. The others have a connected
 //! writer that sends all entries.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use inkfast::Error;
-use inkfast_catalog::CatalogError;
 use inkfast_catalog::history::HistoryPoint;
-use inkfast_catalog::incomplete::ReplicaUpdate;
-use inkfast_catalog::subscription::{Subscription, Update};
 use inkfast_control::audit::confirmed_ends;
 use inkfast_control::pacer;
-use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_control::roster::RosterWatch;
+use inkfast_protocol::{EntryId, LedgerId};
 use inkfast_wire::Backoff;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::inventory::{Change, Changes};
 use super::own_replicas::{Completion, OwnReplicas};
 use super::refill_order::by_urgency;
 use super::replica_listing::{self, Listed};
@@ -64,10 +61,9 @@ struct Checks {
     awake: BTreeSet<LedgerId>,
     /// The pending replicas that may have lost entries with a disk. The limbo ends when there are none.
     to_refill: BTreeSet<LedgerId>,
-    /// The state at which the last finished listing began. It is `None` from a snapshot until a listing ends:
-    /// `pending` and `to_refill` may then lack replicas.
+    /// The state at which the last finished listing began. It is `None` from a gap in the changes until a listing
+    /// ends: `pending` and `to_refill` may then lack replicas.
     listed_at: Option<HistoryPoint>,
-    listing_requests: Arc<Notify>,
     listed: mpsc::Receiver<Listed>,
     scanned: mpsc::Receiver<Scanned>,
     /// The bounds of the corruptions that a whole scan has followed. Their unverified replicas are all pending.
@@ -103,7 +99,11 @@ struct Pending {
 
 /// Checks replicas for as long as the bookie runs. Publishes the ledgers that have to be closed before their
 /// replicas can be refilled.
-pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTreeSet<LedgerId>>) {
+pub(crate) async fn run(
+    replicas: OwnReplicas,
+    roster: RosterWatch,
+    awaiting_end: watch::Sender<BTreeSet<LedgerId>>,
+) {
     // The checks read the indexes, so we wait until those are rebuilt. The wait is bounded, because a store that has
     // failed never ends its rebuild.
     let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
@@ -111,56 +111,64 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
 
     let (scan_sender, scanned) = mpsc::channel(SCAN_LEDGERS);
     let (listed_sender, listed) = mpsc::channel(LISTED_MAX);
-    let listing_requests = Arc::new(Notify::new());
     let mut checks = Checks {
         replicas: replicas.clone(),
         pending: BTreeMap::new(),
         awake: BTreeSet::new(),
         to_refill: BTreeSet::new(),
         listed_at: None,
-        listing_requests: Arc::clone(&listing_requests),
         listed,
         scanned,
         scanned_corruptions: BTreeSet::new(),
         awaiting_end,
         failures: Failures::default(),
     };
-    let listings = replica_listing::run(&replicas, &listing_requests, listed_sender);
-    tokio::join!(checks.follow_ledgers(), listings, scan(&replicas, scan_sender));
+    tokio::join!(
+        replicas.inventory.follow(replicas.client.catalog(), replicas.bookie, roster),
+        checks.follow_ledgers(),
+        replica_listing::run(&replicas, listed_sender),
+        scan(&replicas, scan_sender),
+    );
 }
 
 impl Checks {
     /// Alternates between a round of checks and a pause, in which it takes in the changes of the bookie's ledgers.
     async fn follow_ledgers(&mut self) {
-        let mut updates =
-            self.replicas.client.catalog().subscribe_to_replicas(self.replicas.bookie);
-        // The first snapshot starts the listing.
-        self.on_update(updates.next().await);
-
         loop {
             let begun_at = Instant::now();
             self.round().await;
             let round_ms = pacer::milliseconds(begun_at.elapsed());
             let resume_at = pacer::REPLICA_CHECKS.due_at(Instant::now(), round_ms);
-            // Each request of a watch returns a limited number of changes. With one request per pause, the checks would
-            // fall further and further behind a busy metastore.
+            // The listing waits for room in its channel, so we keep taking input during a long pause.
             while Instant::now() < resume_at {
                 sleep(UPDATE_INTERVAL).await;
-                // We wait for one update, and then take all others that are ready.
+                // We wait for one input, and then take all others that are ready.
                 let mut wait = ROUND_INTERVAL_MAX;
-                while timeout(wait, self.take_input(&mut updates)).await.is_ok() {
+                while timeout(wait, self.take_input()).await.is_ok() {
                     wait = Duration::ZERO;
                 }
             }
         }
     }
 
-    /// Waits for an update or a result of the listing, and handles it. This method is cancel safe.
-    async fn take_input(&mut self, updates: &mut Subscription<ReplicaUpdate>) {
-        tokio::select! {
+    /// Waits for changes or a result of the listing, and handles them. This method is cancel safe.
+    async fn take_input(&mut self) {
+        let listed = tokio::select! {
             biased;
-            Some(listed) = self.listed.recv() => self.on_listed(listed),
-            update = updates.next() => self.on_update(update),
+            Some(listed) = self.listed.recv() => Some(listed),
+            () = self.replicas.inventory.until_changed() => None,
+        };
+
+        // The changes come first, so that a gap does not cancel the listing that has followed it.
+        let Changes { has_gap, ledgers } = self.replicas.inventory.take_changes();
+        if has_gap {
+            self.listed_at = None;
+        }
+        for (ledger, change) in ledgers {
+            self.on_change(ledger, change);
+        }
+        if let Some(listed) = listed {
+            self.on_listed(listed);
         }
     }
 
@@ -170,61 +178,47 @@ impl Checks {
                 // The limbo covers the ledger ids below its end. `None` means that no directory is in limbo.
                 let limbo_end = self.replicas.directories.limbo_end();
                 for ledger in ledgers {
-                    self.pending.insert(ledger, Pending::new());
-                    self.awake.insert(ledger);
+                    self.schedule(ledger, Pending::new());
                     // Unmarked replicas are refilled too, because a restored metastore has forgotten the marks.
                     if limbo_end.is_some_and(|end| ledger < end) {
                         self.to_refill.insert(ledger);
                     }
                 }
             }
-            Listed::End(begun_at) => self.listed_at = Some(begun_at),
-        }
-    }
-
-    /// Schedules the checks that an update calls for.
-    fn on_update(&mut self, update: Result<ReplicaUpdate, CatalogError>) {
-        match update {
-            Ok(Update::Snapshot(())) => {
-                self.listed_at = None;
-                self.listing_requests.notify_one();
-            }
-            Ok(Update::Changes(changes)) => {
-                for (ledger, metadata) in &changes {
-                    self.on_change(*ledger, metadata.as_ref());
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "ledgers not watched, retrying");
+            Listed::End(watch, begun_at) => {
+                self.listed_at = Some(begun_at);
+                self.replicas.inventory.on_listing_ended(watch, begun_at);
             }
         }
     }
 
-    /// Handles new metadata of a ledger; none if it was deleted.
-    fn on_change(&mut self, ledger: LedgerId, metadata: Option<&LedgerMetadata>) {
-        // A ledger that was deleted, or no longer names this bookie, needs no check.
-        let Some(metadata) =
-            metadata.filter(|metadata| metadata.bookies().contains(&self.replicas.bookie))
-        else {
-            self.pending.remove(&ledger);
-            return;
-        };
-
-        let mut pending = Pending::new();
-        let is_new = metadata.state == LedgerState::Open && metadata.fragments.len() == 1;
-        if is_new && !self.pending.contains_key(&ledger) {
-            // A writer that connects before its first confirmation sends every entry. So we act as if a check had
-            // already found the empty replica complete.
-            pending.outcome = Some(Completion::Below(EntryId::FIRST));
+    /// Schedules the check that a change of a ledger calls for.
+    fn on_change(&mut self, ledger: LedgerId, change: Change) {
+        // We give the writer time to connect before we ask other bookies about the ledger.
+        let awaiting_writer = Pending { poll_at: Instant::now() + WRITER_GRACE, ..Pending::new() };
+        match change {
+            Change::New => {
+                // A writer that connects before its first confirmation sends every entry. So we act as if a check had
+                // already found the empty replica complete.
+                let outcome = Some(Completion::Below(EntryId::FIRST));
+                self.schedule(ledger, Pending { outcome, ..awaiting_writer });
+            }
+            Change::NotClosed => self.schedule(ledger, awaiting_writer),
+            Change::Closed => self.schedule(ledger, Pending::new()),
+            Change::Left => self.forget(ledger),
         }
-        let is_closed = metadata.entry_count().is_some();
-        if !is_closed {
-            // We give the writer time to connect before we ask other bookies about the ledger.
-            pending.poll_at += WRITER_GRACE;
-        }
+    }
 
+    /// Makes a ledger pending and awake.
+    fn schedule(&mut self, ledger: LedgerId, pending: Pending) {
         self.pending.insert(ledger, pending);
         self.awake.insert(ledger);
+        self.replicas.inventory.on_pending(ledger);
+    }
+
+    fn forget(&mut self, ledger: LedgerId) {
+        self.pending.remove(&ledger);
+        self.replicas.inventory.on_final(ledger);
     }
 
     /// Checks the replicas that are due, those with the fewest other replicas first.
@@ -232,17 +226,16 @@ impl Checks {
         if self.listed_at.is_none() {
             // A ledger that is being written may be old, and must not wait until the listing reaches it.
             for ledger in self.replicas.writers.connected_ledgers() {
-                if let Entry::Vacant(unknown) = self.pending.entry(ledger) {
-                    unknown.insert(Pending::new());
-                    self.awake.insert(ledger);
+                if !self.pending.contains_key(&ledger) {
+                    self.schedule(ledger, Pending::new());
                 }
             }
         } else {
             while let Ok(scanned) = self.scanned.try_recv() {
                 match scanned {
                     Scanned::Ledger(ledger) => {
-                        self.pending.entry(ledger).or_insert_with(Pending::new);
-                        self.awake.insert(ledger);
+                        let pending = self.pending.remove(&ledger).unwrap_or_else(Pending::new);
+                        self.schedule(ledger, pending);
                     }
                     Scanned::End(corruptions) => self.scanned_corruptions = corruptions,
                 }
@@ -351,9 +344,7 @@ impl Checks {
     fn on_checked(&mut self, ledger: LedgerId, outcome: Result<Completion, Error>) {
         let Some(pending) = self.pending.get_mut(&ledger) else { return };
         match outcome {
-            Ok(Completion::Final) => {
-                self.pending.remove(&ledger);
-            }
+            Ok(Completion::Final) => self.forget(ledger),
             Ok(completion @ Completion::Below(_)) => {
                 // A writer that cannot reach this bookie may still append. So we check again soon if the end has
                 // moved since the last check.

@@ -8,16 +8,19 @@
 //! 1. A scan of the replicas' records finds the marked ones.
 //! 2. The ledgers are read page by page, from the newest to the oldest. Replicas of closed ledgers that lack only the
 //!    evidence, as all do after a recovery of the metastore, are verified a page at a time, and need no check.
+//!
+//! The [inventory](super::inventory) requests the listings, and gets every ledger that they read.
 
 use std::collections::BTreeSet;
 
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::history::HistoryPoint;
-use inkfast_catalog::incomplete::{ReplicaPage, ReplicaRecord, UnverifiedReplica};
+use inkfast_catalog::incomplete::{RecordedReplica, ReplicaPage, ReplicaRecord};
 use inkfast_protocol::LedgerId;
 use inkfast_wire::Backoff;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
+use super::inventory::WatchNumber;
 use super::own_replicas::OwnReplicas;
 
 const BACKOFF: Backoff = Backoff::from_millis(100, 2000);
@@ -27,7 +30,7 @@ pub(super) enum Listed {
     /// These replicas need a check.
     Unverified(Vec<LedgerId>),
     /// All replicas that need a check were reported, by a listing that began at this state of the metastore.
-    End(HistoryPoint),
+    End(WatchNumber, HistoryPoint),
 }
 
 /// The ledger ids that one page of the first scan has covered. `None` is no bound.
@@ -38,14 +41,16 @@ struct IdRange {
 
 struct ReplicaListing<'a> {
     replicas: &'a OwnReplicas,
-    results: mpsc::Sender<Listed>,
+    /// The watch that has requested the listing.
+    watch: WatchNumber,
+    results: &'a mpsc::Sender<Listed>,
 }
 
 /// Begins a listing after each request. Neither a request nor an error restarts a running listing, so each one ends.
-pub(super) async fn run(replicas: &OwnReplicas, requests: &Notify, results: mpsc::Sender<Listed>) {
-    let listing = ReplicaListing { replicas, results };
+pub(super) async fn run(replicas: &OwnReplicas, results: mpsc::Sender<Listed>) {
     loop {
-        requests.notified().await;
+        let watch = replicas.inventory.until_listing_is_needed().await;
+        let listing = ReplicaListing { replicas, watch, results: &results };
         let begun_at = retry(|| replicas.client.catalog().history()).await.point();
         let (marked, ranges) = listing.find_marked().await;
         // The marked replicas are reported together, so that the checks can sort them by urgency.
@@ -54,7 +59,7 @@ pub(super) async fn run(replicas: &OwnReplicas, requests: &Notify, results: mpsc
             listing.list_range(range, &marked).await;
         }
         // The receiver lives as long as this task.
-        let _ = listing.results.send(Listed::End(begun_at)).await;
+        let _ = results.send(Listed::End(watch, begun_at)).await;
     }
 }
 
@@ -99,7 +104,7 @@ impl ReplicaListing<'_> {
         }
     }
 
-    async fn verify_or_report(&self, unverified: Vec<UnverifiedReplica>) {
+    async fn verify_or_report(&self, unverified: Vec<RecordedReplica>) {
         let mut closed = Vec::new();
         let mut to_check = Vec::new();
         for replica in unverified {
@@ -131,12 +136,18 @@ impl ReplicaListing<'_> {
         retry(|| self.replicas.client.catalog().replica_page(self.replicas.bookie, after)).await
     }
 
+    /// Reads the ledgers of some records, and adds them to the inventory. Returns the unverified replicas.
     async fn unverified_among(
         &self,
         records: &[(LedgerId, ReplicaRecord)],
-    ) -> Vec<UnverifiedReplica> {
-        let catalog = self.replicas.client.catalog();
-        retry(|| catalog.unverified_among(self.replicas.bookie, records)).await
+    ) -> Vec<RecordedReplica> {
+        let OwnReplicas { client, bookie, inventory, .. } = self.replicas;
+        let mut replicas = retry(|| client.catalog().replicas_among(*bookie, records)).await;
+        for replica in &replicas {
+            inventory.on_listed(self.watch, &replica.ledger.value);
+        }
+        replicas.retain(|replica| !replica.record.proves(&replica.ledger));
+        replicas
     }
 
     async fn report(&self, ledgers: Vec<LedgerId>) {

@@ -8,23 +8,23 @@ use super::{BookieService, decode};
 use crate::cluster::history::HistoryCheck;
 
 impl BookieService {
-    /// Checks the directories and, if the request asks for it, the metastore's history, and returns their faults.
+    /// Checks the directories and returns their faults. The request may also ask for a check of the metastore's history,
+    /// and for the bookie's exceptions.
     pub(super) async fn probe(&self, request: &Frame) -> Result<ProbeResult, Refusal> {
-        let Probe { verifies_history } = decode(request)?;
+        let Probe { verifies_history, lists_exceptions } = decode(request)?;
         let history = self.history.as_ref();
-        let find_history_fault = async {
-            if verifies_history && let Some(history) = history {
-                history.verify_in_time().await.err()
-            } else {
-                None
-            }
+        let compare_with_metastore = async {
+            let Some(history) = history.filter(|_| verifies_history) else { return Ok(None) };
+            // This read follows the request, so its state has all ledgers that the client's check must cover.
+            let now = history.verify_in_time().await?.point();
+            if lists_exceptions { Ok(self.inventory.exceptions(now).await) } else { Ok(None) }
         };
 
-        let (mut faults, history_fault) =
-            tokio::join!(self.directories.probe(), find_history_fault);
-        if let Some(fault) = history_fault {
-            faults.push(fault);
-        }
+        let (mut faults, compared) = tokio::join!(self.directories.probe(), compare_with_metastore);
+        let exceptions = compared.unwrap_or_else(|history_fault| {
+            faults.push(history_fault);
+            None
+        });
 
         Ok(ProbeResult {
             // A bookie whose only fault is corrupt entries still accepts writes.
@@ -36,6 +36,7 @@ impl BookieService {
             has_mirror: self.directories.has_mirror(),
             has_set_aside: self.directories.has_set_aside(),
             metastore: history.map(HistoryCheck::describe).unwrap_or_default(),
+            exceptions,
         })
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
-use inkfast_metastore::{Change, Condition, KeyValue, Transaction};
+use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Watch};
 use inkfast_protocol::replica::is_verified;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, VersionedLedger};
@@ -21,7 +21,6 @@ use uuid::Uuid;
 use crate::directories::DirectoryState;
 pub use crate::proto::MissingEntries;
 use crate::store::{at, ledger_in, metadata_version, store_version, unless_conflict};
-use crate::subscription::{Subscription, Update};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind, ScanStream};
 
@@ -49,17 +48,18 @@ pub struct ReplicaPage {
     pub continues_after: Option<LedgerId>,
 }
 
-/// A replica whose record does not prove it complete.
+/// A replica, as the catalog knows it.
 #[derive(Debug)]
-pub struct UnverifiedReplica {
+pub struct RecordedReplica {
     /// The ledger's metadata.
     pub ledger: VersionedLedger,
     /// The replica's record.
     pub record: ReplicaRecord,
 }
 
-/// Changes of any ledgers. A ledger without metadata was deleted, or cannot be read by this release.
-pub type ReplicaUpdate = Update<(), (LedgerId, Option<LedgerMetadata>)>;
+/// The changes of all ledgers. Other processes set marks only together with a ledger's metadata, so these changes tell a
+/// bookie all that it has to check.
+pub struct LedgerWatch(Watch);
 
 impl Catalog {
     /// Replaces a ledger's metadata if it still has `version`, and marks no replica as incomplete. See
@@ -97,25 +97,11 @@ impl Catalog {
         found.as_ref().map(ReplicaRecord::parse).transpose()
     }
 
-    /// Subscribes to the replicas that a bookie has to check. Other processes set marks only together with a
-    /// ledger's metadata, so the ledgers are the only keys to watch.
-    ///
-    /// A snapshot has no data: it means that changes may have been missed, so the caller must then list the bookie's
-    /// replicas. If ledger 5 moves to the bookie when that listing has passed it, the subscription reports it.
-    pub fn subscribe_to_replicas(&self, bookie: BookieId) -> Subscription<ReplicaUpdate> {
-        let read_snapshot = move |catalog: Self| async move {
-            // The cookie is read only to get a current revision, from which the watch starts.
-            let (_, revision) = catalog.get_at(Key::Cookie(bookie)).await?;
-            Ok((Update::Snapshot(()), revision))
-        };
-        self.subscribe(vec![Kind::Ledger.prefix().to_owned()], read_snapshot, |changes| {
-            let parse = |Change { key, now, .. }: Change| {
-                let ledger = ledger_in(&key).ok()?;
-                let metadata = now.and_then(|entry| LedgerMetadata::of(&entry).ok());
-                Some((ledger, metadata))
-            };
-            Some(Update::Changes(changes.into_iter().filter_map(parse).collect()))
-        })
+    /// Watches all ledgers from the current revision on.
+    pub async fn watch_ledgers(&self) -> Result<LedgerWatch, CatalogError> {
+        // Only the current revision is needed, so any key would do.
+        let (_, revision) = self.get_at(Key::FirstLedger).await?;
+        Ok(LedgerWatch(self.store.watch(Kind::Ledger.prefix(), revision).await?))
     }
 
     /// Returns the page of a bookie's records that follows a ledger, or the first page.
@@ -135,25 +121,36 @@ impl Catalog {
         Ok(ReplicaPage { records, continues_after })
     }
 
-    /// Reads the ledgers of up to a page of a bookie's records, and returns those whose replica the record does not
-    /// prove complete. Skips a ledger that has left the bookie meanwhile, or that this release cannot decode.
+    /// Like [`replicas_among`](Self::replicas_among), but only those that their record does not prove complete.
     pub async fn unverified_among(
         &self,
         bookie: BookieId,
         records: &[(LedgerId, ReplicaRecord)],
-    ) -> Result<Vec<UnverifiedReplica>, CatalogError> {
+    ) -> Result<Vec<RecordedReplica>, CatalogError> {
+        let mut replicas = self.replicas_among(bookie, records).await?;
+        replicas.retain(|replica| !replica.record.proves(&replica.ledger));
+        Ok(replicas)
+    }
+
+    /// Reads the ledgers of up to a page of a bookie's records. Skips a ledger that has left the bookie meanwhile, or
+    /// that this release cannot decode.
+    pub async fn replicas_among(
+        &self,
+        bookie: BookieId,
+        records: &[(LedgerId, ReplicaRecord)],
+    ) -> Result<Vec<RecordedReplica>, CatalogError> {
         assert!(records.len() <= PAGE_ENTRIES_MAX, "too many reads at once");
         // Concurrent reads share their requests.
         let keys = Vec::from_iter(records.iter().map(|(id, _)| Key::Ledger(*id).to_string()));
         let found = try_join_all(keys.iter().map(|key| self.store.get(key))).await?;
 
-        let mut unverified = Vec::new();
+        let mut replicas = Vec::new();
         for ((_, record), stored) in records.iter().zip(found) {
             let Some(stored) = stored else { continue };
             match LedgerMetadata::versioned(&stored) {
                 Ok(ledger) => {
-                    if ledger.value.bookies().contains(&bookie) && !record.proves(&ledger) {
-                        unverified.push(UnverifiedReplica { ledger, record: *record });
+                    if ledger.value.bookies().contains(&bookie) {
+                        replicas.push(RecordedReplica { ledger, record: *record });
                     }
                 }
                 Err(error) => {
@@ -161,7 +158,7 @@ impl Catalog {
                 }
             }
         }
-        Ok(unverified)
+        Ok(replicas)
     }
 
     /// Replaces the mark with this version. Returns the new version, or none if the mark has changed, and
@@ -286,6 +283,24 @@ impl Catalog {
             self.replica_records(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
         let markings = stream::iter(ledgers).map(|ledger| self.mark_replica(bookie, ledger));
         markings.buffer_unordered(MARKS_IN_FLIGHT_MAX).try_collect().await
+    }
+}
+
+impl LedgerWatch {
+    /// Waits for the next changes. A ledger without metadata was deleted, or cannot be read by this release. This method
+    /// is cancel safe.
+    pub async fn next(&mut self) -> Result<Vec<(LedgerId, Option<LedgerMetadata>)>, CatalogError> {
+        let parse = |Change { key, now, .. }: Change| {
+            let ledger = ledger_in(&key).ok()?;
+            let metadata = now.and_then(|entry| LedgerMetadata::of(&entry).ok());
+            Some((ledger, metadata))
+        };
+        Ok(self.0.next().await?.into_iter().filter_map(parse).collect())
+    }
+
+    /// Returns the revision up to which every change was returned.
+    pub fn seen(&self) -> u64 {
+        self.0.seen().get()
     }
 }
 

@@ -1,14 +1,16 @@
 //! Samples the cluster in the background, and keeps the last hour. Pages read these samples, so the load on the
 //! cluster does not depend on the number of open pages.
 //!
-//! A *scan* reads all ledgers. Where that is rare or slow, rechecks of the daemons run beside the scans.
+//! A *check* evaluates the health, as `inkfast status` does. A *scan* reads all ledgers, for the totals and the lists.
+//! Neither waits for the other, and each is the rarer the more it has read.
 //!
 //! A *visit* is a request from an open page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use inkfast::ledger::BookieId;
 use inkfast::{Client, Error};
 use inkfast_control::cluster_scan::{ClusterScan, MetadataScan};
 use inkfast_control::health::{Health, Members};
@@ -18,16 +20,14 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::deadline::within;
 use crate::output::to_unix_ms;
 
 use catch_up::keeps_healthy_sample;
 use events::Events;
-use gauges::{ClusterGauges, Outcome};
+use gauges::ClusterGauges;
 use history::History;
 use loads::{LoadReader, Loads};
 use round_timer::{BACKGROUND_INTERVAL, RoundTimer};
-use schedule::Schedule;
 use tasks::Tasks;
 
 pub(crate) use round_timer::Sampling;
@@ -38,36 +38,32 @@ mod gauges;
 pub(crate) mod history;
 pub(crate) mod loads;
 mod round_timer;
-mod schedule;
 pub(crate) mod tasks;
 mod waits;
 
-/// The timeout of a recheck, which may wait for an election and then for a disk that hangs.
-const RECHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a request waits for the first scan.
-const FIRST_SCAN_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a request waits for the first check and the first scan.
+const FIRST_SAMPLES_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Monitor {
     timer: RoundTimer,
-    schedule: Mutex<Schedule>,
     gauges: Mutex<ClusterGauges>,
     state: Mutex<State>,
-    /// Whether a scan has succeeded or failed since sampling began.
-    has_result: watch::Sender<bool>,
+    /// Whether a check has succeeded or failed since sampling began.
+    has_checked: watch::Sender<bool>,
+    /// The same for a scan.
+    has_scanned: watch::Sender<bool>,
 }
 
 /// The samples.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) scan: Option<Arc<ClusterScan>>,
-    /// The result of that scan, or of a later recheck.
+    /// The latest check that has succeeded.
     pub(crate) checked: Option<Checked>,
     /// Why the check after that one has failed.
     pub(crate) failure: Option<Failure>,
-    /// When the latest check with a result or a failure began.
-    check_began: Option<Instant>,
     /// The Raft entries that each member has applied per second, by its id.
     pub(crate) member_loads: loads::MemberLoads,
     /// The rack that each member has last reported, by its id. Only the member itself knows it.
@@ -94,19 +90,24 @@ impl Monitor {
     pub(crate) fn new(sampling: Sampling) -> Self {
         Self {
             timer: RoundTimer::new(sampling),
-            schedule: Mutex::default(),
             gauges: Mutex::new(ClusterGauges::new()),
             state: Mutex::default(),
-            has_result: watch::Sender::new(false),
+            has_checked: watch::Sender::new(false),
+            has_scanned: watch::Sender::new(false),
         }
     }
 
     /// Notes that a page is open, and waits a moment if there is nothing to show yet.
     pub(crate) async fn visit(&self) {
         self.timer.on_visit();
-        let mut has_result = self.has_result.subscribe();
+        let first_samples = async {
+            for has_result in [&self.has_checked, &self.has_scanned] {
+                // The sender is in `self`.
+                let _ = has_result.subscribe().wait_for(|has_result| *has_result).await;
+            }
+        };
         // After the timeout, the response says that there is no scan yet.
-        let _ = timeout(FIRST_SCAN_TIMEOUT, has_result.wait_for(|has_result| *has_result)).await;
+        let _ = timeout(FIRST_SAMPLES_TIMEOUT, first_samples).await;
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -118,156 +119,119 @@ impl Monitor {
         self.timer.is_continuous()
     }
 
-    /// Returns the interval between scans while a page is open.
-    pub(crate) fn scan_interval(&self, scan: Option<&ClusterScan>) -> Duration {
-        let scan_interval = self.schedule.lock().interval().unwrap_or_default();
-        self.round_interval(scan).max(scan_interval)
+    /// Returns the interval between checks while a page is open, after a check with this result.
+    pub(crate) fn check_interval(&self, health: Option<&Health>) -> Duration {
+        let keys = health.map_or(0, |health| health.keys_read);
+        self.round_interval(health).max(pacer::HEALTH.interval(keys))
     }
 
-    /// Returns the interval between checks of the daemons while a page is open.
-    fn round_interval(&self, scan: Option<&ClusterScan>) -> Duration {
-        let (bookies, ledgers) =
-            scan.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.count()));
-        let units = ledgers + bookies * pacer::CONSOLE_LEDGERS_PER_BOOKIE;
+    /// Returns the length of a round while a page is open, after a check or a scan with this result.
+    fn round_interval(&self, health: Option<&Health>) -> Duration {
+        let units = health.map_or(0, |health| {
+            health.ledgers_read + health.bookies.iter().len() * pacer::CONSOLE_LEDGERS_PER_BOOKIE
+        });
         self.timer.limit(pacer::CONSOLE.interval(units))
     }
 
     /// Sets the metrics of the whole cluster, if the daemon exports them.
     pub(crate) fn publish_gauges(&self) {
         if self.is_continuous() {
-            let scan_interval = self.schedule.lock().interval().unwrap_or(BACKGROUND_INTERVAL);
-            self.gauges.lock().publish(scan_interval);
+            let interval = self.check_interval(self.state().health().map(|health| &**health));
+            self.gauges.lock().publish(interval.max(BACKGROUND_INTERVAL));
         }
     }
 
     /// Samples until it is dropped.
     pub(crate) async fn run(&self, client: &Client, store: &RemoteMetastore) {
         tokio::join!(
+            self.take_checks(client, store),
             self.take_scans(client, store),
-            self.recheck_daemons(client, store),
             self.take_loads(client),
         );
     }
 
-    async fn take_scans(&self, client: &Client, store: &RemoteMetastore) {
+    async fn take_checks(&self, client: &Client, store: &RemoteMetastore) {
+        let mut due_at = Instant::now();
+        let mut registered_at_check = BTreeSet::new();
         loop {
             let began = self.timer.next_round().await;
-            if self.schedule.lock().is_scan_due() {
-                self.schedule.lock().on_scan_begun(began);
-                let scanned = self.scan(client, store, began).await;
-                self.schedule
-                    .lock()
-                    .on_scan_ended(scanned.as_ref().ok().map(ClusterScan::scanned_keys));
-                match scanned {
-                    Ok(scan) if self.is_premature(&scan.health) => {}
-                    Ok(scan) => self.state().on_scan(began, scan),
-                    Err(error) => self.on_failure(store, began, error.to_string()).await,
-                }
-                self.has_result.send_replace(true);
+            // A check that has read a million ledgers is followed by minutes without one. A bookie that stops or starts
+            // must not wait for that.
+            let registered = self.state().registered_bookies();
+            if began >= due_at || registered != registered_at_check {
+                let keys = self.check(client, store).await;
+                due_at = pacer::HEALTH.due_at(began, keys);
+                registered_at_check = registered;
+                self.has_checked.send_replace(true);
             }
 
-            self.end_round(began).await;
+            let interval = self.round_interval(self.state().health().map(|health| &**health));
+            self.timer.pause(began, interval).await;
             if self.timer.is_idle() {
-                self.has_result.send_replace(false);
-                *self.schedule.lock() = Schedule::default();
-                self.state().on_idle();
+                self.has_checked.send_replace(false);
+                self.state().forget_checks();
+                due_at = Instant::now();
             }
         }
     }
 
-    /// Returns whether a scan has only caught a bookie of a healthy cluster in an ordinary catch-up, and another scan
-    /// follows soon. The console then keeps the previous one.
-    fn is_premature(&self, health: &Health) -> bool {
-        let is_kept = |shown: &Checked| {
-            shown.health.is_healthy() && keeps_healthy_sample(shown.at.elapsed(), &health.findings)
-        };
-        let scans_each_round = self.schedule.lock().interval().is_none();
-        scans_each_round && self.state().checked.as_ref().is_some_and(is_kept)
+    /// Checks the health, and returns how many keys that has read. A check has no deadline, because its work grows with
+    /// the problems. Each of its requests has one.
+    async fn check(&self, client: &Client, store: &RemoteMetastore) -> usize {
+        let checked = Health::read(client, store).await.map(Arc::new);
+        if self.is_continuous() {
+            self.gauges.lock().record(checked.as_ref().ok().cloned());
+        }
+
+        match checked {
+            Ok(health) => {
+                let keys = health.keys_read;
+                self.state().on_health(health);
+                keys
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot check the cluster");
+                let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
+                let members = members.ok().and_then(Result::ok);
+                self.state().on_failure(Failure { error: error.to_string(), members });
+                0
+            }
+        }
+    }
+
+    async fn take_scans(&self, client: &Client, store: &RemoteMetastore) {
+        let mut due_at = Instant::now();
+        loop {
+            let began = self.timer.next_round().await;
+            if began >= due_at {
+                match self.scan(client, store).await {
+                    Ok(scan) => {
+                        due_at = pacer::TOTALS.due_at(began, scan.health.keys_read);
+                        self.state().on_scan(scan);
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot scan the cluster");
+                        self.state().history.interrupt_scans(to_unix_ms(SystemTime::now()));
+                    }
+                }
+                self.has_scanned.send_replace(true);
+            }
+
+            let interval = self.round_interval(self.state().scan.as_ref().map(|it| &*it.health));
+            self.timer.pause(began, interval).await;
+            if self.timer.is_idle() {
+                self.has_scanned.send_replace(false);
+                self.state().forget_scans();
+                due_at = Instant::now();
+            }
+        }
     }
 
     /// A scan has no deadline, because its work grows with the cluster. Each of its requests has one.
-    async fn scan(
-        &self,
-        client: &Client,
-        store: &RemoteMetastore,
-        began: Instant,
-    ) -> Result<ClusterScan, Error> {
+    async fn scan(&self, client: &Client, store: &RemoteMetastore) -> Result<ClusterScan, Error> {
         let metadata_scan = MetadataScan::read(client, store).await?;
-        // The metrics do not wait for the sizes, which only the console shows.
-        self.record(began, Some(&metadata_scan.health));
         let previous = self.state().scan.clone();
         metadata_scan.complete(client, previous).await
-    }
-
-    async fn recheck_daemons(&self, client: &Client, store: &RemoteMetastore) {
-        loop {
-            let began = self.timer.next_round().await;
-            if self.schedule.lock().needs_rechecks() {
-                self.recheck(client, store, began).await;
-            }
-            self.end_round(began).await;
-        }
-    }
-
-    async fn recheck(&self, client: &Client, store: &RemoteMetastore, began: Instant) {
-        let scan = self.state().scan.clone();
-        let Some(scan) = scan else {
-            return self.check_before_first_scan(client, store, began).await;
-        };
-        match within(RECHECK_TIMEOUT, scan.recheck(client, store)).await {
-            Ok(health) => {
-                let has_outage = !health.blocked_logs.is_empty() || !health.unavailable.is_empty();
-                self.schedule.lock().on_recheck(has_outage);
-                let health = Arc::new(health);
-                self.record(began, Some(&health));
-                self.state().on_health(began, health, to_unix_ms(SystemTime::now()));
-            }
-            Err(error) => self.on_failure(store, began, error).await,
-        }
-    }
-
-    /// Keeps a slow first scan from hiding an outage from the metrics. The console waits for the scan.
-    async fn check_before_first_scan(
-        &self,
-        client: &Client,
-        store: &RemoteMetastore,
-        began: Instant,
-    ) {
-        if !self.is_continuous() {
-            return;
-        }
-        let outcome = match within(RECHECK_TIMEOUT, Health::read_daemons(client, store)).await {
-            Ok(health) => Outcome::Daemons(Arc::new(health)),
-            Err(error) => {
-                tracing::debug!(%error, "cannot check the daemons");
-                Outcome::Failed
-            }
-        };
-        self.gauges.lock().record(began, outcome);
-    }
-
-    /// Gives the result of a check to the schedule and the metrics. `None` means that the check has failed.
-    fn record(&self, began: Instant, health: Option<&Arc<Health>>) {
-        if !health.is_some_and(|health| health.is_healthy()) {
-            self.schedule.lock().on_problem();
-        }
-        if self.is_continuous() {
-            let outcome = health.cloned().map_or(Outcome::Failed, Outcome::Complete);
-            self.gauges.lock().record(began, outcome);
-        }
-    }
-
-    async fn on_failure(&self, store: &RemoteMetastore, began: Instant, error: String) {
-        tracing::debug!(%error, "cannot check the cluster");
-        self.record(began, None);
-        let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
-        let members = members.ok().and_then(Result::ok);
-        self.state().on_failure(began, Failure { error, members });
-    }
-
-    async fn end_round(&self, began: Instant) {
-        let interval = self.round_interval(self.state().scan.as_deref());
-        self.timer.pause(began, interval).await;
     }
 
     /// Runs apart from the scans, which wait for bookies that are down.
@@ -293,10 +257,19 @@ impl State {
         self.checked.as_ref().map(|checked| &checked.health)
     }
 
-    fn on_scan(&mut self, began: Instant, scan: ClusterScan) {
+    /// Returns the bookies that were asked for their last loads.
+    fn registered_bookies(&self) -> BTreeSet<BookieId> {
+        self.loads.bookies.keys().chain(&self.loads.unresponsive).copied().collect()
+    }
+
+    fn on_scan(&mut self, scan: ClusterScan) {
+        if let Some(shown) = &self.scan
+            && is_premature(&shown.health, shown.taken_at, &scan.health)
+        {
+            return;
+        }
         let scan = Arc::new(scan);
         let previous = self.scan.replace(Arc::clone(&scan));
-        self.on_health(began, Arc::clone(&scan.health), scan.time_ms);
         if let Some(previous) = &previous {
             self.events.compare_scans(previous, &scan);
         }
@@ -304,19 +277,19 @@ impl State {
         self.tasks.update(previous.as_deref(), &scan);
     }
 
-    fn on_health(&mut self, began: Instant, health: Arc<Health>, time_ms: u64) {
-        if self.is_overtaken(began) {
-            return;
-        }
+    fn on_health(&mut self, health: Arc<Health>) {
+        let time_ms = to_unix_ms(SystemTime::now());
         if let Some(previous) = &self.checked {
-            self.events.compare_daemons(&previous.health, &health, time_ms);
+            if is_premature(&previous.health, previous.at, &health) {
+                return;
+            }
+            self.events.compare_checks(&previous.health, &health, time_ms);
             self.member_loads =
                 loads::of_members(&previous.health.members, &health.members, previous.at.elapsed());
             if self.failure.is_some() {
                 self.events.on_availability(true, time_ms);
             }
         }
-        self.check_began = Some(began);
         self.remember_racks(&health.members);
         self.checked = Some(Checked { health, time_ms, at: Instant::now() });
         self.failure = None;
@@ -335,23 +308,11 @@ impl State {
         }
     }
 
-    fn on_failure(&mut self, began: Instant, failure: Failure) {
-        if self.is_overtaken(began) {
-            return;
+    fn on_failure(&mut self, failure: Failure) {
+        if self.failure.is_none() && self.checked.is_some() {
+            self.events.on_availability(false, to_unix_ms(SystemTime::now()));
         }
-        let now_ms = to_unix_ms(SystemTime::now());
-        if self.failure.is_none() && self.scan.is_some() {
-            self.events.on_availability(false, now_ms);
-        }
-        self.check_began = Some(began);
         self.failure = Some(failure);
-        self.history.interrupt_scans(now_ms);
-    }
-
-    /// Returns whether a later check has ended first. A slow scan must not show a daemon as up that a recheck has
-    /// since found down. Its ledgers count from the next recheck on.
-    fn is_overtaken(&self, began: Instant) -> bool {
-        self.check_began.is_some_and(|latest| latest > began)
     }
 
     fn on_loads(&mut self, loads: Loads) {
@@ -359,15 +320,23 @@ impl State {
         self.loads = loads;
     }
 
-    /// Forgets what would be outdated at the next visit.
-    fn on_idle(&mut self) {
-        self.history.interrupt_scans(to_unix_ms(SystemTime::now()));
-        self.scan = None;
+    /// Forgets the checks, which would be outdated at the next visit.
+    fn forget_checks(&mut self) {
         self.checked = None;
         self.failure = None;
-        // A recheck that is still running counts as overtaken.
-        self.check_began = Some(Instant::now());
         self.member_loads.clear();
+    }
+
+    /// Forgets the scans, which would be outdated at the next visit.
+    fn forget_scans(&mut self) {
+        self.history.interrupt_scans(to_unix_ms(SystemTime::now()));
+        self.scan = None;
         self.tasks = Tasks::default();
     }
+}
+
+/// Returns whether a sample has only caught a bookie of a healthy cluster in an ordinary catch-up. The console then keeps
+/// the one that it shows.
+fn is_premature(shown: &Health, shown_at: Instant, sample: &Health) -> bool {
+    shown.is_healthy() && keeps_healthy_sample(shown_at.elapsed(), &sample.findings)
 }

@@ -109,11 +109,11 @@ use crate::Refusal;
 use bytes::Bytes;
 
 pub use crate::proto::{
-    CheckReplicas, DirectoryLoad, Ends, Fence, FenceStatus, FragmentDescriptor, GetEnds, GetLoad,
-    Holding, Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings, Load, Missing,
-    OpenPush, OpenSession, Probe, ProbeResult, Read, ReadMirror, Refused, ReplicaProgress,
-    ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
-    SurveyResult, UnenforcedPolicy,
+    CheckReplicas, DirectoryLoad, Ends, Exceptions, Fence, FenceStatus, FragmentDescriptor,
+    GetEnds, GetLoad, Holding, Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings,
+    Load, Missing, OpenPush, OpenSession, Probe, ProbeResult, Read, ReadMirror, Refused,
+    ReplicaProgress, ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused,
+    Survey, SurveyResult, UnenforcedPolicy,
 };
 pub use append::{Added, LOOKUP_NOTICE, Receipt, SESSIONS_MAX, decode_session, encode_session};
 pub use push::Subscription;

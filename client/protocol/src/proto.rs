@@ -490,6 +490,9 @@ pub struct Probe {
     /// Whether the bookie also checks that the metastore has everything that it has seen there.
     #[prost(bool, tag = "1")]
     pub verifies_history: bool,
+    /// Whether the bookie also reports its exceptions. That needs verifies_history.
+    #[prost(bool, tag = "2")]
+    pub lists_exceptions: bool,
 }
 /// The outcome of a health probe.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -509,6 +512,22 @@ pub struct ProbeResult {
     /// Whether the only fault is that of corrupt entries, so that the bookie still accepts writes.
     #[prost(bool, tag = "5")]
     pub is_only_corrupt: bool,
+    /// Absent unless the bookie knows them for a state of the metastore that it has read after the probe arrived.
+    #[prost(message, optional, tag = "6")]
+    pub exceptions: ::core::option::Option<Exceptions>,
+}
+/// The ledgers of a bookie that a check of the cluster's health has to read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Exceptions {
+    /// The ledgers that the bookie may get entries of, has not recorded as complete, or finds misplaced.
+    #[prost(uint64, repeated, tag = "1")]
+    pub ledgers: ::prost::alloc::vec::Vec<u64>,
+    /// The number of all ledgers that name the bookie.
+    #[prost(uint64, tag = "2")]
+    pub ledger_count: u64,
+    /// Identifies the racks, groups and spare bookies by which the bookie has judged the placement.
+    #[prost(fixed64, tag = "3")]
+    pub topology_digest: u64,
 }
 /// Asks what the bookie can contribute to a restore of the metastore. Only admins may ask. The bookie responds with
 /// SurveyResult.

@@ -6,9 +6,11 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::{try_join, try_join_all};
 use inkfast::Error;
-use inkfast::ledger::{BookieId, EntryId, LedgerId, LedgerMetadata};
+use inkfast::ledger::{BookieId, EntryId, LedgerId};
 use inkfast_control::health::{Daemons, Health, StopCheck};
+use inkfast_control::topology::Topology;
 use inkfast_metastore::{Metastore, Scan, Version};
+use inkfast_protocol::{MetadataVersion, VersionedLedger};
 use tokio::time::sleep;
 
 use super::{Operator, retry};
@@ -16,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::invariants::advised_losses_are_real::{self, ADVICE};
 use crate::invariants::healthy_means_replicated::{self, Disks};
 use crate::invariants::permitted_stop_is_safe;
+use crate::invariants::status_overlooks_no_ledger::{self, Unchanged};
 use crate::world::elapsed;
 
 /// How often `--wait` repeats a check.
@@ -98,6 +101,7 @@ impl Operator {
     async fn checked_report(&self) -> Result<Report, Error> {
         let oracle = &self.session.oracle;
         let confirmed = self.confirmed_ends().await?;
+        let topology = Topology::expected(&*self.session.client.catalog().roster().await?);
         let began = self.store.scan(Scan::new("no such key")).await?.revision;
         let before = self.shell.run(|cluster| cluster.processes()).await;
         let client = &self.application.client;
@@ -122,10 +126,15 @@ impl Operator {
         let is_refilling = health.bookies.iter().any(|bookie| bookie.is_refilling);
         let is_replicated =
             report.is_healthy || (health.under_replicated.is_empty() && !is_refilling);
+        let mut disks = None;
         if is_replicated || !report.bookies.is_empty() {
             let exempt = self.plan.loses_data.then(|| self.session.shape.unlucky_bookie());
-            let disks = self.shell.run(move |cluster| Disks::read(cluster, exempt, &down)).await;
-            for ledger in self.ledgers_unchanged_since(began).await? {
+            disks = Some(self.shell.run(move |cluster| Disks::read(cluster, exempt, &down)).await);
+        }
+        let unchanged = self.unchanged_since(began, topology, health).await?;
+        checks.push(status_overlooks_no_ledger::check(health, &unchanged));
+        if let Some(disks) = disks {
+            for VersionedLedger { value: ledger, .. } in unchanged.ledgers {
                 let end = confirmed.get(&ledger.ledger).copied().unwrap_or(EntryId::FIRST);
                 checks.extend(
                     is_replicated.then(|| healthy_means_replicated::check(&disks, &ledger, end)),
@@ -187,21 +196,29 @@ impl Operator {
         Ok(ends)
     }
 
-    /// Returns the metadata that has not changed since a revision. A report may be about either version of the
-    /// others.
-    async fn ledgers_unchanged_since(
+    /// Scans what has not changed since a revision. A report may be about either version of the rest. `topology` is that
+    /// from before the status.
+    async fn unchanged_since(
         &self,
         revision: Version,
-    ) -> Result<Vec<LedgerMetadata>, Error> {
-        let (mut ledgers, mut scan) = (Vec::new(), Scan::new("ledgers/"));
-        loop {
-            let page = self.store.scan(scan.clone()).await?;
-            let unchanged = page.entries.iter().filter(|found| found.version <= revision);
-            ledgers.extend(unchanged.map(|found| LedgerMetadata::decode(&found.value).unwrap()));
-            if !page.more {
-                return Ok(ledgers);
-            }
-            scan.after = page.entries.last().map(|found| found.key.clone());
+        topology: Topology,
+        health: &Health,
+    ) -> Result<Unchanged, Error> {
+        let catalog = self.session.client.catalog();
+        let is_unchanged = |version: MetadataVersion| version.0 <= revision.get();
+        let mut ledgers = catalog.scan_ledgers().map_ok(|(page, _)| page).try_concat().await?;
+        ledgers.retain(|ledger| is_unchanged(ledger.version));
+
+        let bookies = Vec::from_iter(health.bookies.iter().map(|bookie| bookie.id));
+        let found = try_join_all(bookies.iter().map(|id| catalog.replica_records(*id))).await?;
+        let mut records = BTreeMap::new();
+        for (bookie, of_bookie) in bookies.into_iter().zip(found) {
+            records
+                .extend(of_bookie.into_iter().map(|(ledger, record)| ((bookie, ledger), record)));
         }
+        records.retain(|_, record| is_unchanged(record.version));
+
+        let is_same = topology.digest() == Topology::expected(&health.bookies.roster()).digest();
+        Ok(Unchanged { ledgers, records, topology: is_same.then_some(topology) })
     }
 }

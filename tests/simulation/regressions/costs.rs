@@ -8,7 +8,7 @@ use inkfast::Replication;
 use inkfast::ledger::{BookieId, LedgerMetadata};
 use inkfast_catalog::Kind;
 use inkfast_catalog::repair::RepairSettings;
-use inkfast_control::health::{Daemons, StopCheck};
+use inkfast_control::health::{Daemons, Health, StopCheck};
 use inkfast_metastore::{Metastore, Scan};
 use inkfast_protocol::{LedgerState, WriterId};
 use uuid::Uuid;
@@ -43,6 +43,7 @@ enum Event {
     Scan,
     IdleMinute,
     LeaderChange,
+    Status,
     CanStop,
     Start,
     Refill,
@@ -124,7 +125,7 @@ impl Measured {
     }
 
     fn measure_events(&mut self) -> BTreeMap<Event, Cost> {
-        use Event::{CanStop, IdleMinute, LeaderChange, Refill, Repair, Scan, Start};
+        use Event::{CanStop, IdleMinute, LeaderChange, Refill, Repair, Scan, Start, Status};
 
         self.add_ledgers(OWN_LEDGERS, vec![self.subject, self.peer]);
         // A new connection costs more than `NOISE` allows. So each member leads once, and all bookies connect to it.
@@ -132,12 +133,13 @@ impl Measured {
             self.make_leader(member);
         }
         let mut costs = BTreeMap::new();
-        for event in [Scan, IdleMinute, LeaderChange, CanStop, Start, Refill, Repair] {
+        for event in [Scan, IdleMinute, LeaderChange, Status, CanStop, Start, Refill, Repair] {
             let before = self.total(event);
             match event {
                 Scan => self.scan(),
                 IdleMinute => self.scenario.run_for(60),
                 LeaderChange => self.change_leader(),
+                Status => self.status(),
                 CanStop => self.can_stop(),
                 Start | Refill => self.restart(event),
                 Repair => self.repair(),
@@ -181,6 +183,14 @@ impl Measured {
         self.scenario.run_for(10);
         self.scenario.cluster.start(1);
         self.scenario.run_for(3);
+    }
+
+    fn status(&mut self) {
+        let config = self.scenario.cluster.client_config(self.operator);
+        let health = self.scenario.as_admin(self.operator, async move |client| {
+            Health::read(&client, &connect(&config, config.metastore.clone())).await.unwrap()
+        });
+        assert!(health.is_healthy(), "{:?}", health.findings);
     }
 
     fn can_stop(&mut self) {

@@ -161,14 +161,10 @@ fn an_open_segment_that_has_lost_its_end_blocks_its_log() {
 
         inspect(&mut scenario, machine, async |admin, store| {
             assert!(admin.log("orders").take_over().await.is_err());
-            let (scanned, logs) =
-                Health::read_observing(&admin, &store, &mut |_| {}).await.unwrap();
-            let rechecked = scanned.recheck(&admin, &store, &logs).await.unwrap();
-            for Health { blocked_logs, findings, .. } in [scanned, rechecked] {
-                let says = |text| findings.iter().any(|finding| finding.text.contains(text));
-                assert!(blocked_logs.contains_key("orders"), "{findings:?}");
-                assert!(says("waiting does not help") && !says("caught up"), "{findings:?}");
-            }
+            let Health { blocked_logs, findings, .. } = Health::read(&admin, &store).await.unwrap();
+            let says = |text| findings.iter().any(|finding| finding.text.contains(text));
+            assert!(blocked_logs.contains_key("orders"), "{findings:?}");
+            assert!(says("waiting does not help") && !says("caught up"), "{findings:?}");
 
             let ledger = admin.catalog().log("orders").await.unwrap().unwrap().value.last().ledger;
             let remains = admin.examine_remains(ledger).await.unwrap();

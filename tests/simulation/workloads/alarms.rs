@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use inkfast::{Client, Config, Error, Log, LogOptions};
 use inkfast_control::health::Health;
-use inkfast_metastore::RemoteMetastore;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -61,8 +60,12 @@ pub(crate) async fn monitor(config: Config, oracle: Oracle, alarms: Arc<Mutex<Al
                 connections = Client::connect(config.clone()).await.ok().map(|it| (it, store));
             }
             let Some((client, store)) = &connections else { continue };
-            match sample(client, store, &alarms).await {
-                Ok(()) => oracle.count("samples of the health"),
+            match Health::read(client, store).await {
+                Ok(health) => {
+                    alarms.lock().check_advice(&health);
+                    alarms.lock().record(began, Some(health));
+                    oracle.count("samples of the health");
+                }
                 Err(error) => {
                     tracing::info!(target: "client", %error, "the status has failed");
                     alarms.lock().record(began, None);
@@ -71,24 +74,4 @@ pub(crate) async fn monitor(config: Config, oracle: Oracle, alarms: Arc<Mutex<Al
         }
     };
     join_all((0..SAMPLERS).map(keep_sampling)).await;
-}
-
-/// Makes a scan, and sometimes the other checks of a member's monitor.
-async fn sample(
-    client: &Client,
-    store: &RemoteMetastore,
-    alarms: &Mutex<Alarms>,
-) -> Result<(), Error> {
-    let began = elapsed();
-    let (mut health, mut logs) = Health::read_observing(client, store, &mut |_| {}).await?;
-    alarms.lock().check_advice(&health);
-    if fastrand::u8(..8) == 0 {
-        let daemons = Health::read_daemons(client, store).await?;
-        alarms.lock().check_advice(&daemons);
-        logs.keep_only_takeovers();
-        health = health.recheck(client, store, &logs).await?;
-        alarms.lock().check_advice(&health);
-    }
-    alarms.lock().record(began, Some(health));
-    Ok(())
 }

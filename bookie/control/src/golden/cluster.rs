@@ -84,7 +84,7 @@ impl Cluster {
 
     /// Adds a state to a bookie. The state `up` removes all others.
     pub(super) fn set(&mut self, state: &str, name: &str) {
-        const STATES: &str = "up down unregistered unresponsive faulty full read-only drained incomplete refilling decommissioned waiting moved";
+        const STATES: &str = "up down unregistered unresponsive faulty full read-only drained incomplete refilling decommissioned waiting";
         assert!(STATES.split(' ').any(|known| known == state), "unknown state {state}");
         let (.., states) = self.bookies.iter_mut().find(|it| it.0 == name).unwrap();
         if state == "up" {
@@ -178,10 +178,6 @@ impl Cluster {
             bookie.why_unregistered = is("unregistered").then(|| "no leader".to_owned());
             bookie.is_decommissioned = is("decommissioned");
             bookie.awaits_metastore = is("waiting");
-            if is("moved") {
-                // The ledgers have left the bookie since they were scanned.
-                bookie.ledgers = Vec::new().into();
-            }
             bookie.is_refilling = is("refilling");
             bookie
         };
@@ -210,7 +206,6 @@ impl Cluster {
         for ledger in &self.ledgers {
             unreadable.observe(&bookies, &bookies.serving_roster(), ledger);
         }
-        unreadable.finish(&bookies);
         unreadable
     }
 

@@ -80,10 +80,7 @@ impl Blocked {
         let mut remedies = Remedies::new(roster);
         let mut blocked = Self::default();
 
-        for (name, mut takeover) in logs.takeovers() {
-            if takeover.open.is_some_and(|open| open.is_outdated(bookies)) {
-                takeover.open = None;
-            }
+        for (name, takeover) in logs.takeovers() {
             let Some(obstacle) = failover.obstacle(takeover) else { continue };
             blocked.logs.insert(name.to_owned(), obstacle.clone());
             match remedies.cause_of(takeover) {

@@ -23,7 +23,7 @@ use crate::open_ledgers::OpenLedgers;
 use crate::text::{counted, subject};
 use crate::unreadable::Unreadable;
 
-/// What the last scan has found out about the logs and the ledgers.
+/// What the audit has found out about the logs and the ledgers.
 #[derive(Clone, Copy)]
 pub(crate) struct Scanned<'a> {
     pub(crate) logs: &'a Logs,
@@ -92,7 +92,7 @@ fn of_too_few(bookies: &Bookies) -> Option<Finding> {
                         the right metastore, and see \"Disaster recovery\" in the manual";
             Some(Finding::warning(Code::NoBookies, text.to_owned()))
         }
-        count if count < ensemble && bookies.iter().all(|bookie| bookie.ledgers.is_empty()) => {
+        count if count < ensemble && bookies.iter().all(|bookie| bookie.ledger_count() == 0) => {
             let text = format!(
                 "the cluster has only {}, and the default replication needs {ensemble}: start more bookies, and see \
                  the logs of those that have not registered",

@@ -11,8 +11,6 @@ pub enum Code {
     BookieUnresponsive,
     /// A bookie responds, but has not registered.
     BookieUnregistered,
-    /// Bookies have started since the last scan. Only a recheck finds this.
-    BookieReturned,
     /// Another bookie has taken the address of a bookie.
     BookieReplaced,
     /// A bookie reports a problem of a data directory.
@@ -111,7 +109,6 @@ impl Code {
             Self::IdleBookieDown => "idle_bookie_down",
             Self::BookieUnresponsive => "bookie_unresponsive",
             Self::BookieUnregistered => "bookie_unregistered",
-            Self::BookieReturned => "bookie_returned",
             Self::BookieReplaced => "bookie_replaced",
             Self::BookieFault => "bookie_fault",
             Self::BookieReadOnly => "bookie_read_only",

@@ -10,8 +10,8 @@ use crate::text::Sample;
 use crate::topology::{Misplacement, Topology};
 
 /// The misplaced ledgers among those seen so far.
-pub(super) struct Search {
-    topology: Topology,
+pub(super) struct Search<'a> {
+    topology: &'a Topology,
     pub(super) ledgers: BTreeMap<LedgerId, Misplacement>,
     found: BTreeMap<Misplacement, Found>,
 }
@@ -22,8 +22,8 @@ struct Found {
     has_open: bool,
 }
 
-impl Search {
-    pub(super) const fn new(topology: Topology) -> Self {
+impl<'a> Search<'a> {
+    pub(super) const fn new(topology: &'a Topology) -> Self {
         Self { topology, ledgers: BTreeMap::new(), found: BTreeMap::new() }
     }
 

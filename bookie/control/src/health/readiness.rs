@@ -31,7 +31,8 @@ impl Readiness {
 
     /// A bookie is ready once it has the entries that it missed before its start, and while it passes the probe at
     /// its advertised address. After that it needs no metastore.
-    /// It stays ready while it is read-only. At its first start, it also waits until no ledger is under-replicated.
+    /// It stays ready while it is read-only. At its first start, it also waits until all bookies with ledgers are
+    /// available.
     pub const fn of_bookie(id: BookieId) -> Self {
         Self(Daemon::Bookie { id, catch_up: CatchUp::Unknown })
     }

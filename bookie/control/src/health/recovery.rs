@@ -95,7 +95,7 @@ pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     let to_unsure = |bookie: &Bookie| Unsure {
         site: Some(Site::of(&bookie.entry.registration)),
         presence: presence(bookie),
-        has_ledgers: !bookie.ledgers.is_empty(),
+        has_ledgers: bookie.ledger_count() > 0,
     };
     let doubt = Doubt {
         bookies: unsure_bookies().map(|bookie| (bookie.id, to_unsure(bookie))).collect(),

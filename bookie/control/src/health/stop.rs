@@ -56,12 +56,19 @@ pub struct Daemons {
 }
 
 /// What speaks against a stop.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Objections {
     /// Why the daemons must not be stopped now. If there is no reason, they may also lose their disks.
     pub reasons: Vec<String>,
     /// The logs whose replication always needs the bookies for a takeover. Waiting would not help, and they lose nothing.
     pub warnings: Vec<String>,
+}
+
+/// The ledgers that a check reads.
+#[derive(Clone, Copy)]
+enum Reading {
+    Concerned,
+    All,
 }
 
 /// What a stop would do to a ledger, the worst first.
@@ -123,10 +130,28 @@ impl StopCheck {
         client: &Client,
         stopped: &Daemons,
     ) -> Result<Objections, Error> {
+        self.judge(client, stopped, Reading::Concerned).await
+    }
+
+    /// Like [`objections`](Self::objections), but reads all ledgers. The simulation compares the two.
+    pub async fn objections_by_scan(
+        &self,
+        client: &Client,
+        stopped: &Daemons,
+    ) -> Result<Objections, Error> {
+        self.judge(client, stopped, Reading::All).await
+    }
+
+    async fn judge(
+        &self,
+        client: &Client,
+        stopped: &Daemons,
+        reading: Reading,
+    ) -> Result<Objections, Error> {
         let mut objections = Objections::default();
         if !stopped.bookies.is_empty() {
             // The future is boxed, so that it is compiled only once.
-            objections = self.audit(client, &stopped.bookies).boxed().await?;
+            objections = self.audit(client, &stopped.bookies, reading).boxed().await?;
         }
         if let Some(reason) = of_members(&self.members, &stopped.members) {
             objections.reasons.insert(0, reason);
@@ -139,6 +164,7 @@ impl StopCheck {
         &self,
         client: &Client,
         stopped: &BTreeSet<BookieId>,
+        reading: Reading,
     ) -> Result<Objections, Error> {
         let catalog = client.catalog();
         let (in_use, mut logs) = tokio::try_join!(
@@ -146,17 +172,14 @@ impl StopCheck {
             Logs::read(catalog)
         )?;
         let mut bookies = self.bookies.clone();
-        for mut joined in bookies.read_joined(catalog, in_use.clone()).await? {
-            audit::probe(client.bookies().connections(), &mut joined).await;
-            bookies.add(joined);
-        }
-
-        let concerned = concerned_bookies(&bookies.roster(), &in_use, stopped);
-        bookies.read_replicas_of(catalog, &concerned).await?;
-        let mut selected: BTreeSet<_> = logs.segments_with_rules().collect();
-        for bookie in bookies.iter().filter(|bookie| concerned.contains(&bookie.id)) {
-            selected.extend(bookie.ledgers.iter());
-        }
+        let all_of = match reading {
+            Reading::Concerned => concerned_bookies(&bookies.roster(), &in_use, stopped),
+            Reading::All => in_use.clone(),
+        };
+        let scope = Scope::Selected {
+            all_of: all_of.clone(),
+            ledgers: logs.segments_with_rules().collect(),
+        };
 
         let mut ledgers = Vec::new();
         let mut observe = |ledger: &LedgerMetadata| {
@@ -165,13 +188,12 @@ impl StopCheck {
                 ledgers.push(without_application_metadata(ledger));
             }
         };
-        let scope = Scope::Selected(selected);
         let found = audit::run_on(client, &mut bookies, scope, &mut observe).await?;
 
         let abandoned = found.open.abandoned().collect();
         let mut objections = of_bookies(&bookies, &logs, &ledgers, &abandoned, stopped);
         // The audit may have found a further bookie unresponsive, whose ledgers were not read.
-        if !concerned_bookies(&bookies.roster(), &in_use, stopped).is_subset(&concerned) {
+        if !concerned_bookies(&bookies.roster(), &in_use, stopped).is_subset(&all_of) {
             let reason = "a bookie has stopped responding during the check: see `inkfast status`";
             objections.reasons.push(reason.to_owned());
         }

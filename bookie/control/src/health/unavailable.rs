@@ -50,13 +50,13 @@ impl Unavailable {
     }
 }
 
-/// Judges the ledgers of a scan by the current state of the bookies.
+/// Judges the audited ledgers by the state of the bookies.
 pub(super) fn find(bookies: &Bookies, open: &OpenLedgers, scanned: &Unreadable) -> Found {
     let roster = bookies.serving_roster();
     let mut ledgers = Unavailable::default();
     let mut unreadable = Affected::default();
     let out: Vec<_> = bookies.iter().filter(|bookie| bookie.is_out()).collect();
-    for (ledger, log) in scanned.remaining(bookies) {
+    for (ledger, log) in scanned.iter() {
         ledgers.unreadable.insert(ledger);
         unreadable.ledgers.add_ledger(ledger, log);
         let holders = out.iter().filter(|bookie| bookie.has_replica_of(ledger));
@@ -69,7 +69,7 @@ pub(super) fn find(bookies: &Bookies, open: &OpenLedgers, scanned: &Unreadable) 
     let mut has_stopped_writer = false;
     let mut without_successor = BTreeMap::<_, Sample>::new();
     let mut failover = Failover::new(bookies.roster());
-    for (open, writer) in open.iter().filter(|(open, _)| !open.is_outdated(bookies)) {
+    for (open, writer) in open.iter() {
         let end = availability::of_end(&roster, open);
         // If all bookies take part, only those in limbo can block a recovery. The search for lost ends judges that.
         let takes_part = |id: &BookieId| roster.bookies.get(id).is_some_and(accepts_write_backs);
@@ -107,8 +107,7 @@ pub(super) fn find(bookies: &Bookies, open: &OpenLedgers, scanned: &Unreadable) 
     }
 
     // The last fragment of a ledger is repaired only after its writer has left it, or a recovery has closed the ledger.
-    let has_sources =
-        ledgers.unreadable.is_empty() && scanned.covers_outage(bookies) && can_fence_all;
+    let has_sources = ledgers.unreadable.is_empty() && can_fence_all;
     Found { ledgers, findings, has_sources }
 }
 

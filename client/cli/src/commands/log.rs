@@ -118,7 +118,7 @@ pub(crate) enum LogCommand {
     },
     /// Lists logs with their write rate, their cursor lag and the health of their replicas, as the web console does
     ///
-    /// Scans the cluster twice, like `inkfast status`. A question mark is a figure that no bookie has reported.
+    /// Scans all ledgers twice. A question mark is a figure that no bookie has reported.
     Stats(stats::StatsArgs),
     /// Lists the takeovers of a log, as far as its segments are retained
     Takeovers {

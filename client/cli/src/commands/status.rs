@@ -135,14 +135,13 @@ impl StatusArgs {
 
 /// Evaluates the health once, and returns it with its view. If that fails, returns the causes.
 async fn check(checkup: &mut Checkup<'_>) -> Result<(Health, ClusterView), Vec<String>> {
-    let ((health, logs), denies_by_default) = checkup
+    let (health, denies_by_default) = checkup
         .read(async |client, store| {
-            let observed = Health::read_observing(client, store, &mut |_| {}).await?;
-            Ok((observed, client.catalog().denies_by_default().await?))
+            let health = Health::read(client, store).await?;
+            Ok((health, client.catalog().denies_by_default().await?))
         })
         .await?;
     let mut view = ClusterView::new(&health);
     view.open_access = Some(!denies_by_default);
-    view.restoring_logs = logs.restoring_count();
     Ok((health, view))
 }

@@ -22,8 +22,8 @@ use crate::views::cluster::ClusterView;
 const READY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a query of the console. A list waits less for each log, so one log cannot fail it.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-/// The timeout of `/status`, which reads all ledgers. It is just below that of the HTTP connection. An unavailable
-/// metastore fails the request much sooner.
+/// The timeout of `/status`, which may have to read all ledgers. It is just below that of the HTTP connection. An
+/// unavailable metastore fails the request much sooner.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(280);
 /// How many queries of the console run at once. The others wait, each on its own connection.
 const QUERIES_MAX: usize = 4;

@@ -32,20 +32,21 @@
 //! * `unwritable`: the ledger is open, and a writer would have no ack quorum, even with spare bookies.
 //! * `No connection`: a request has failed, or the daemon has not responded to a probe within 3 s. An open page sends
 //!   one every second.
-//! * `Outdated`: the last sample was healthy, but the next scan of the ledgers is overdue.
+//! * `Outdated`: the last sample was healthy, but the next check is overdue.
 //! * `unresponsive`: a registered bookie did not report its load within 1 s. It is `down` once its registration
 //!   has ended.
 //! * `Restore unfinished`: the cluster is healthy, but the restore of a log from an archive has not finished.
 //! * `slow`: a bookie's median write latency or its response time exceeds 50 ms, and five times the cluster's median.
 //!
 //! # Samples
-//! A sample is the evaluation of `inkfast status`, plus the cursors and the sizes of the ledgers that have grown. While
-//! a page is open, the interval is 50 ms per bookie plus 1 ms per ledger: at least 2 s, and at most 15 s on a member or
-//! 60 s on a bookie. Otherwise a member samples every 15 s, and a bookie never. The bookies' counters are read
-//! separately, at an interval of 20 ms per bookie. The history covers one hour, and is lost at a restart.
+//! A *check* is the evaluation of `inkfast status`. A *scan* reads all ledgers, the cursors, and the sizes of the ledgers
+//! that have grown. While a page is open, the interval of each is 50 ms per bookie plus 1 ms per ledger that it reads: at
+//! least 2 s, and at most 15 s on a member or 60 s on a bookie. Otherwise a member samples every 15 s, and a bookie never.
+//! The bookies' counters are read separately, at an interval of 20 ms per bookie. The history covers one hour, and is
+//! lost at a restart.
 //!
-//! In a large cluster, most samples only recheck the daemons, and `monitor/schedule.rs` decides which scan the ledgers.
-//! The figures of ledgers, logs and cursors are those of the last scan, and the front page gives its time.
+//! In a large cluster, the [pacer](inkfast_control::pacer) makes scans rarer than that. Sizes, lists, rates and progress
+//! are those of the last scan, and the front page gives its time.
 //!
 //! All pages share the samples. Only the pages of a log and of a ledger send requests of their own, and a hidden tab
 //! sends none.

@@ -168,11 +168,11 @@ fn describe_cluster() {
     );
     describe_gauge!(
         "inkfast_cluster_scan_age_seconds",
-        "Age of the scan of all ledgers that the cluster metrics rest on; before the first one, the time since the start"
+        "Age of the check of the health that the cluster metrics rest on; before the first one, the time since the start"
     );
     describe_gauge!(
         "inkfast_cluster_scan_interval_seconds",
-        "Interval between scans of all ledgers while the cluster is healthy, which grows with their number"
+        "Interval between checks of the health, which grows with the logs, and the ledgers that are open or have a problem"
     );
 }
 

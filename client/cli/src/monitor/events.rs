@@ -90,14 +90,11 @@ impl Events {
             .take(TAKEOVERS_MAX)
             .collect();
         changes.extend(ensemble_changes(previous, scan));
-        if !previous.health.under_replicated.is_empty() && scan.health.under_replicated.is_empty() {
-            changes.push(Change::Repaired);
-        }
         self.add(changes, scan.time_ms);
     }
 
-    /// Adds an event for each change that a recheck can show too.
-    pub(super) fn compare_daemons(&mut self, before: &Health, now: &Health, time_ms: u64) {
+    /// Adds an event for each change that a check of the health shows.
+    pub(super) fn compare_checks(&mut self, before: &Health, now: &Health, time_ms: u64) {
         let mut changes = member_changes(before, now);
         changes.extend(bookie_changes(before, now));
         if before.rebalances.is_empty() != now.rebalances.is_empty() {
@@ -106,6 +103,9 @@ impl Events {
         // A recovery or restore of the metastore sets a new id from which ledgers are numbered.
         if before.first_ledger != now.first_ledger {
             changes.push(Change::Recovered);
+        }
+        if !before.under_replicated.is_empty() && now.under_replicated.is_empty() {
+            changes.push(Change::Repaired);
         }
         self.add(changes, time_ms);
     }

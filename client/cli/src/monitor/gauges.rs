@@ -7,77 +7,51 @@ use inkfast_control::health::{Health, Severity};
 use metrics::gauge;
 use tokio::time::Instant;
 
-/// How long the result of a check is exported. Only a monitor that hangs has no newer one by then.
-const RESULT_AGE_MAX: Duration = Duration::from_secs(90);
+/// How long the result of a check is exported after the next one was due.
+const OVERDUE_MAX: Duration = Duration::from_secs(75);
 
-/// The latest result of a scan or a recheck.
+/// The result of the latest check.
 pub(super) struct ClusterGauges {
     latest: Option<Check>,
-    /// When the last successful scan began, or else the monitor.
-    scanned_at: Instant,
+    /// When the last successful check began, or else the monitor.
+    checked_at: Instant,
 }
 
 struct Check {
-    began: Instant,
     ended: Instant,
-    outcome: Outcome,
-}
-
-/// What a check has found.
-pub(super) enum Outcome {
-    Failed,
-    /// Only the daemons were checked, because the first scan has not ended.
-    Daemons(Arc<Health>),
-    /// The health rests on a scan.
-    Complete(Arc<Health>),
+    /// This is `None` if the check has failed.
+    health: Option<Arc<Health>>,
 }
 
 impl ClusterGauges {
     pub(super) fn new() -> Self {
-        Self { latest: None, scanned_at: Instant::now() }
+        Self { latest: None, checked_at: Instant::now() }
     }
 
-    /// Keeps the result of a check, unless a later check has overtaken it.
-    pub(super) fn record(&mut self, began: Instant, outcome: Outcome) {
-        if self.latest.as_ref().is_some_and(|latest| latest.began > began) {
+    /// Keeps the result of a check. `None` means that the check has failed.
+    pub(super) fn record(&mut self, health: Option<Arc<Health>>) {
+        if let Some(health) = &health {
+            self.checked_at = health.began;
+        }
+        self.latest = Some(Check { ended: Instant::now(), health });
+    }
+
+    /// Sets the gauges whose values are known. The others are not updated, and so expire.
+    pub(super) fn publish(&self, interval: Duration) {
+        gauge!("inkfast_cluster_scan_age_seconds").set(self.checked_at.elapsed());
+        gauge!("inkfast_cluster_scan_interval_seconds").set(interval);
+        let Some(Check { ended, health }) = &self.latest else { return };
+        if ended.elapsed() > interval + OVERDUE_MAX {
             return;
         }
-        if let Outcome::Complete(health) = &outcome {
-            self.scanned_at = health.scanned_at;
-        }
-        self.latest = Some(Check { began, ended: Instant::now(), outcome });
-    }
 
-    /// Sets the gauges.
-    pub(super) fn publish(&self, scan_interval: Duration) {
-        gauge!("inkfast_cluster_scan_age_seconds").set(self.scanned_at.elapsed());
-        gauge!("inkfast_cluster_scan_interval_seconds").set(scan_interval);
-        if let Some(latest) = &self.latest
-            && latest.ended.elapsed() <= RESULT_AGE_MAX
-        {
-            publish_outcome(&latest.outcome);
-        }
-    }
-}
-
-/// Sets the gauges whose values are known. The others are not updated, and so expire.
-fn publish_outcome(outcome: &Outcome) {
-    match outcome {
-        Outcome::Failed => {
-            gauge!("inkfast_cluster_problems").set(1.0);
-            gauge!("inkfast_cluster_unhealthy").set(1.0);
-        }
-        Outcome::Daemons(health) => {
-            publish_bookies(health);
-            // Only a scan can show that the cluster is healthy.
-            if !health.is_healthy() {
-                publish_findings(health);
-            }
-        }
-        Outcome::Complete(health) => {
+        if let Some(health) = health {
             publish_findings(health);
             publish_bookies(health);
             publish_ledgers(health);
+        } else {
+            gauge!("inkfast_cluster_problems").set(1.0);
+            gauge!("inkfast_cluster_unhealthy").set(1.0);
         }
     }
 }

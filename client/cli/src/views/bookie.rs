@@ -70,7 +70,7 @@ impl BookieView {
         warnings.extend(bookie.faults.iter().cloned());
 
         // `is_drained` is set from the beginning of a drain on.
-        let state = if bookie.entry.is_drained && bookie.ledgers.is_empty() {
+        let state = if bookie.entry.is_drained && bookie.ledger_count() == 0 {
             "drained"
         } else if bookie.entry.is_drained {
             "draining"
@@ -89,7 +89,7 @@ impl BookieView {
             rack: last_registration.rack.clone(),
             group: last_registration.group.clone(),
             free_bytes: registration.map(|running| running.free_bytes),
-            ledgers: bookie.ledgers.len(),
+            ledgers: bookie.ledger_count(),
             incomplete_ledgers: bookie.incomplete.len(),
             missing_bytes: bookie.missing_bytes(),
             certificate_ends_at_ms: registration.and_then(|running| running.certificate_ends_at_ms),

@@ -66,7 +66,7 @@ pub(crate) struct ClusterView {
     pub(crate) open_access: Option<bool>,
     /// How many logs have an unfinished restore from an archive. The JSON has them among the warnings.
     #[serde(skip)]
-    pub(crate) restoring_logs: usize,
+    restoring_logs: usize,
     #[serde(skip)]
     down: Option<String>,
 }
@@ -158,7 +158,7 @@ impl ClusterView {
             warnings: findings_except(Severity::Unhealthy),
             repaired_per_second: None,
             open_access: None,
-            restoring_logs: 0,
+            restoring_logs: health.restoring_logs,
             down: health.bookies.describe_down(),
         }
     }

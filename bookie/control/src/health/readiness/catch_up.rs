@@ -1,6 +1,7 @@
 //! Whether a bookie has the entries that it missed before its start.
 //!
-//! The check reads only the bookie's own ledgers, except at the bookie's first start.
+//! The check reads only the bookie's own ledgers. At the bookie's first start, it also counts those of the bookies that
+//! are not available.
 //!
 //! A replica is *marked* if the catalog records it as incomplete.
 
@@ -9,15 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use inkfast::{Client, Error};
-use inkfast_catalog::incomplete::UnverifiedReplica;
+use inkfast_catalog::incomplete::RecordedReplica;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_protocol::{BookieId, LedgerId};
 use tokio::time::Instant;
 
-use crate::audit::{self, BATCH_LEDGERS, audited_bookies};
+use crate::audit::{self, BATCH_LEDGERS};
 use crate::bookies::{Bookie, Bookies};
 use crate::pacer;
+use crate::probe::Question;
 use crate::text::counted;
 
 const NOT_CHECKED: &str = "the bookie's replicas could not be checked";
@@ -164,7 +166,7 @@ impl Check<'_> {
     async fn audit(
         &self,
         roster: &Roster,
-        unverified: Vec<UnverifiedReplica>,
+        unverified: Vec<RecordedReplica>,
     ) -> Option<Vec<LedgerId>> {
         let mut involved = BTreeSet::from([self.bookie]);
         let mut replicas = Vec::new();
@@ -184,24 +186,27 @@ impl Check<'_> {
         Some(own.incomplete.keys().copied().collect())
     }
 
-    /// Counts under-replicated ledgers. While a bookie that is down has some, as during its whole repair, only those
-    /// are counted. It takes an audit of the whole cluster to show that there are none.
+    /// Counts the ledgers of the bookies that are not available. While one that is not registered has some, as during its
+    /// whole repair, only those are counted, and no bookie is probed.
     async fn count_under_replicated(&mut self, roster: &Roster) -> Result<usize, Error> {
-        let mut unavailable = BTreeSet::new();
-        for (bookie, entry) in &roster.bookies {
-            if !entry.is_running {
-                let ledgers = self.client.catalog().all_ledgers_of(*bookie).await?;
-                self.replicas_read += ledgers.len();
-                unavailable.extend(ledgers);
-            }
-        }
-        if !unavailable.is_empty() {
-            return Ok(unavailable.len());
+        let catalog = self.client.catalog();
+        let in_use = catalog.bookies_with_ledgers().await?;
+        let mut unavailable = in_use.clone();
+        unavailable.retain(|id| !roster.is_running(*id));
+        if unavailable.is_empty() {
+            // A bookie that was lost stays registered until its lease expires.
+            let mut probed = select(roster, in_use);
+            audit::probe_all(self.client, &mut probed, Question::Faults).await;
+            unavailable.extend(probed.iter().filter(|it| !it.is_available()).map(|it| it.id));
         }
 
-        let bookies = audited_bookies(self.client).await?;
-        self.replicas_read += bookies.iter().map(|bookie| bookie.ledgers.len()).sum::<usize>();
-        Ok(bookies.unproven().len())
+        let mut under_replicated = BTreeSet::new();
+        for bookie in unavailable {
+            let ledgers = catalog.all_ledgers_of(bookie).await?;
+            self.replicas_read += ledgers.len();
+            under_replicated.extend(ledgers);
+        }
+        Ok(under_replicated.len())
     }
 }
 

@@ -62,13 +62,15 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
         })
     };
 
-    let page = bookie.ledgers.iter().rev().skip(parameters.from()?).take(PAGE);
+    // Only a scan has all ledgers of a bookie.
+    let ledgers = scan.health.bookies.get(id).map_or(&[][..], |scanned| &scanned.ledgers);
+    let page = ledgers.iter().rev().skip(parameters.from()?).take(PAGE);
     let load = monitor.state().loads.bookies.get(&id).cloned();
     json(&BookieDetails {
         certificate: bookie.entry.registration.certificate.as_deref(),
         certificate_renew_at_ms: bookie.entry.registration.certificate_renew_at_ms,
         load,
-        ledger_count: bookie.ledgers.len(),
+        ledger_count: ledgers.len(),
         ledgers: page.filter_map(replica_view).collect(),
     })
 }

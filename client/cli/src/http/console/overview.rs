@@ -24,9 +24,9 @@ struct Overview<'a> {
     now_ms: u64,
     /// Null before the first scan that succeeds.
     surveyed_at_ms: Option<u64>,
-    survey_interval_ms: u128,
-    /// When the daemons were last checked. In a large cluster, that happens more often than a scan.
+    /// When the health was last checked. In a large cluster, that happens more often than a scan.
     checked_at_ms: Option<u64>,
+    check_interval_ms: u128,
     /// Whether the daemon also records while no page is open.
     continuous: bool,
     /// Why the last check has failed. Only the members and the loads are current then.
@@ -106,8 +106,8 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
     json(&Overview {
         now_ms: to_unix_ms(SystemTime::now()),
         surveyed_at_ms: scan.map(|scan| scan.time_ms),
-        survey_interval_ms: monitor.scan_interval(scan).as_millis(),
         checked_at_ms: state.checked.as_ref().map(|checked| checked.time_ms),
+        check_interval_ms: monitor.check_interval(health.map(|health| &**health)).as_millis(),
         continuous: monitor.is_continuous(),
         error: state.failure.as_ref().map(|failure| failure.error.as_str()),
         findings: findings.iter().map(FindingView::new).collect(),
@@ -116,7 +116,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         member_racks: &state.member_racks,
         bookies: health.into_iter().flat_map(|it| it.bookies.iter()).map(bookie_summary).collect(),
         totals: scan.map(|scan| &scan.totals),
-        restoring_logs: scan.map_or(0, |scan| scan.restoring_logs),
+        restoring_logs: health.map_or(0, |health| health.restoring_logs),
         abandoned_ledgers: health.map_or(0, |health| health.open.abandoned().count()),
         unwritable_ledgers: health.map_or(0, |health| health.unavailable.unwritable.len()),
         backups: health.map(|health| Backups::new(health)),

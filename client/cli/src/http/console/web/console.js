@@ -76,7 +76,7 @@ function showStatus(known) {
   showHealth(...health(known));
   byId('problems').classList.toggle('pinned', pageError !== null);
   update(byId('problems'), pageError !== null && problem('bad', `Cannot show this page: ${pageError}`), ...problems(known));
-  update(byId('updated'), known.metastore && `Cluster ${known.metastore.cluster.slice(0, 8)}${DOT}`, `updated ${clock(known.surveyed_at_ms)} UTC`);
+  update(byId('updated'), known.metastore && `Cluster ${known.metastore.cluster.slice(0, 8)}${DOT}`, `updated ${clock(known.checked_at_ms)} UTC`);
 }
 
 /** @param {unknown} error Why the daemon has sent no overview. */
@@ -140,7 +140,7 @@ async function refresh(isNavigation) {
     if (signal.aborted) return;
     showDisconnected(error);
   }
-  const interval = Math.min(Math.max((overview?.survey_interval_ms ?? 0) / 2, INTERVAL_MIN_MS), INTERVAL_MAX_MS);
+  const interval = Math.min(Math.max((overview?.check_interval_ms ?? 0) / 2, INTERVAL_MIN_MS), INTERVAL_MAX_MS);
   // A hidden page sends no requests, so the daemon slows down too.
   if (!document.hidden) timer = setTimeout(() => refresh(false), interval);
 }

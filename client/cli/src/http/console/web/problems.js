@@ -7,9 +7,9 @@ import {
   UNDER_REPLICATED_LEDGERS, UNREADABLE_LEDGERS,
 } from './links.js';
 
-/** How late a scan may be before its result no longer counts as healthy. */
+/** How late a check may be before its result no longer counts as healthy. */
 const OUTDATED_MS = 10_000;
-/** How much older than the state of the daemons a scan may be before the page gives its time. */
+/** How much older than the health a scan may be before the page gives its time. */
 const OLD_SCAN_MS = 30_000;
 /** The list of the ledgers that a finding counts, by its code. The other findings count under-replicated ledgers. */
 const LEDGER_LISTS = new Map([
@@ -24,12 +24,12 @@ const LEDGER_LISTS = new Map([
  * @param {Overview} overview
  * @returns {[Tone, string]}
  */
-export function health({findings, error, surveyed_at_ms: scannedAt, now_ms: now, survey_interval_ms: interval, restoring_logs: restoring}) {
+export function health({findings, error, checked_at_ms: checkedAt, now_ms: now, check_interval_ms: interval, restoring_logs: restoring}) {
   const problems = findings.filter(({severity}) => severity === 'unhealthy').length;
   if (error !== null) return ['bad', 'Unavailable'];
-  if (scannedAt === null) return ['plain', 'Loading'];
+  if (checkedAt === null) return ['plain', 'Loading'];
   if (problems > 0) return ['bad', counted(problems, 'problem')];
-  if (now - scannedAt > 2 * interval + OUTDATED_MS) return ['warn', 'Outdated'];
+  if (now - checkedAt > 2 * interval + OUTDATED_MS) return ['warn', 'Outdated'];
   if (restoring > 0) return ['warn', 'Restore unfinished'];
   return findings.length > 0 ? ['warn', `Healthy, ${counted(findings.length, 'warning')}`] : ['good', 'Healthy'];
 }
@@ -51,7 +51,7 @@ export function problems({findings, error, surveyed_at_ms: scannedAt, checked_at
   return [
     ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...summarized(it, daemons))),
     error === null && scannedAt === null && problem('info', 'The first scan of the cluster is running.'),
-    error === null && isOld && problem('info', `Ledgers and logs are shown as of ${clock(scannedAt)} UTC. The state of the daemons is current.`),
+    error === null && isOld && problem('info', `Sizes, lists and progress are shown as of ${clock(scannedAt)} UTC. The health is current.`),
     error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
   ];
 }

@@ -53,7 +53,7 @@ function memberRack(member, {member_racks: reported, bookies}) {
 
 /** @param {Overview} overview */
 export function racks(overview) {
-  const {bookies, metastore, member_loads: memberLoads, surveyed_at_ms: scannedAt} = overview;
+  const {bookies, metastore, member_loads: memberLoads, checked_at_ms: checkedAt} = overview;
   const members = metastore?.members ?? [];
   const rackOf = (/** @type {Member} */ member) => memberRack(member, overview);
   const names = [...new Set([...bookies.map((it) => it.rack), ...members.map(rackOf)])];
@@ -78,7 +78,7 @@ export function racks(overview) {
   const reachable = `${members.filter((it) => it.reachable).length} of ${members.length} members reachable`;
   return [
     heading('Racks', html('span', {class: 'controls'},
-      [scannedAt !== null && `Bookies: ${writable} of ${bookies.length} writable`, metastore && `Metastore: ${reachable}, term ${metastore.term}`].filter(Boolean).join(DOT),
+      [checkedAt !== null && `Bookies: ${writable} of ${bookies.length} writable`, metastore && `Metastore: ${reachable}, term ${metastore.term}`].filter(Boolean).join(DOT),
       isLarge && buttonGroup('View', button('Compact', {details: null}, isCompact), button('Details', {details: ''}, !isCompact)))),
     html('div', {class: isCompact ? 'racks compact' : 'racks'}, ...names.map(rack)),
     isCompact && note('A cell is a healthy bookie. Its upper bar is the disk usage, and its lower bar the write rate.'),

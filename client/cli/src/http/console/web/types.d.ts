@@ -3,8 +3,8 @@
 export interface Overview {
   now_ms: number;
   surveyed_at_ms: number | null;
-  survey_interval_ms: number;
   checked_at_ms: number | null;
+  check_interval_ms: number;
   continuous: boolean;
   error: string | null;
   findings: Finding[];
