@@ -7,13 +7,13 @@ use inkfast::{Client, CursorVersion, LogOptions, Replication};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::{Code, Daemons, Health, StopCheck};
-use inkfast_metastore::RemoteMetastore;
+use inkfast_metastore::{Metastore, RemoteMetastore, Transaction};
 use inkfast_protocol::WriterId;
 use uuid::Uuid;
 
 use super::placement::start;
 use crate::process::simulate;
-use crate::scenario::Scenario;
+use crate::scenario::{METASTORE, Scenario};
 use crate::workloads::metastore::connect;
 
 /// Runs a task on the operator's machine.
@@ -183,23 +183,36 @@ fn a_new_rack_makes_settled_ledgers_misplaced() {
 }
 
 #[test]
-fn the_status_has_a_ledger_that_was_created_just_before_it() {
-    let test = "regressions::health::the_status_has_a_ledger_that_was_created_just_before_it";
+fn the_status_has_a_ledger_that_its_bookie_has_not_heard_of_yet() {
+    let test = "regressions::health::the_status_has_a_ledger_that_its_bookie_has_not_heard_of_yet";
     simulate(test, || {
         let (mut scenario, writer, ids) = start(&[(None, None); 3]);
         add_closed_ledger(&mut scenario, writer, Replication::DEFAULT);
+        for bookie in ids.keys() {
+            scenario.cluster.change_link(METASTORE, *bookie, |link| link.distance_ms = 100);
+        }
         scenario.run_for(5);
         let ensemble: Vec<BookieId> = ids.into_values().collect();
-        inspect(&mut scenario, async move |client, store| {
-            for count in 1..=20 {
+        let config = scenario.cluster.configs(writer).admin;
+        scenario.as_admin(writer, async move |client| {
+            let store = connect(&config, config.metastore.clone());
+            let create_and_check = async || {
                 let id = client.catalog().next_ledger_id().await.unwrap();
                 let writer = WriterId(Uuid::new_v4());
                 let ledger =
                     LedgerMetadata::new(id, writer, Replication::DEFAULT, ensemble.clone());
                 client.catalog().create(&ledger).await.unwrap().unwrap();
                 let health = Health::read(&client, &store).await.unwrap();
-                assert_eq!((health.open.count(), health.ledgers_read), (count, count));
+                (health.open.count(), health.ledgers_read)
+            };
+            assert_eq!(create_and_check().await, (1, 1));
+
+            // A watch takes a round trip for each of these changes, so the bookies fall seconds behind.
+            for _ in 0..100 {
+                store.commit(Transaction::new().put("other", vec![0; 60_000])).await.unwrap();
             }
+            let (open_count, _) = create_and_check().await;
+            assert_eq!(open_count, 2);
         });
     });
 }
