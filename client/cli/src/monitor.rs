@@ -2,24 +2,26 @@
 //! cluster does not depend on the number of open pages.
 //!
 //! A *check* evaluates the health, as `inkfast status` does. A *scan* reads all ledgers, for the totals and the lists.
-//! Neither waits for the other, and each is the rarer the more it has read.
+//! Neither waits for the other, and each is the rarer the more it has read. Where checks are rare or slow, a *probe* asks
+//! only the daemons, to notice [outages] in time.
 //!
 //! A *visit* is a request from an open page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use inkfast::ledger::BookieId;
 use inkfast::{Client, Error};
 use inkfast_control::cluster_scan::{ClusterScan, MetadataScan};
-use inkfast_control::health::{Health, Members};
+use inkfast_control::health::{Finding, Health, Members, StopCheck};
 use inkfast_control::pacer;
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::deadline::within;
 use crate::output::to_unix_ms;
 
 use catch_up::keeps_healthy_sample;
@@ -27,6 +29,7 @@ use events::Events;
 use gauges::ClusterGauges;
 use history::History;
 use loads::{LoadReader, Loads};
+use outages::{DaemonStates, LastCheck};
 use round_timer::{BACKGROUND_INTERVAL, RoundTimer};
 use tasks::Tasks;
 
@@ -37,12 +40,17 @@ pub(crate) mod events;
 mod gauges;
 pub(crate) mod history;
 pub(crate) mod loads;
+mod outages;
 mod round_timer;
 pub(crate) mod tasks;
 mod waits;
 
 /// How long a request waits for the first check and the first scan.
 const FIRST_SAMPLES_TIMEOUT: Duration = Duration::from_secs(8);
+/// The interval between the probes while a check runs.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout of a probe, which may wait for an election and then for a disk that hangs.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -60,10 +68,14 @@ pub(crate) struct Monitor {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) scan: Option<Arc<ClusterScan>>,
+    /// Why the scan after that one has failed.
+    pub(crate) scan_error: Option<String>,
     /// The latest check that has succeeded.
     pub(crate) checked: Option<Checked>,
     /// Why the check after that one has failed.
     pub(crate) failure: Option<Failure>,
+    /// The daemons that a probe has found failed since the latest check.
+    pub(crate) outages: Vec<Finding>,
     /// The Raft entries that each member has applied per second, by its id.
     pub(crate) member_loads: loads::MemberLoads,
     /// The rack that each member has last reported, by its id. Only the member itself knows it.
@@ -151,17 +163,21 @@ impl Monitor {
     }
 
     async fn take_checks(&self, client: &Client, store: &RemoteMetastore) {
-        let mut due_at = Instant::now();
-        let mut registered_at_check = BTreeSet::new();
+        let mut last_check: Option<LastCheck> = None;
         loop {
             let began = self.timer.next_round().await;
-            // A check that has read a million ledgers is followed by minutes without one. A bookie that stops or starts
-            // must not wait for that.
-            let registered = self.state().registered_bookies();
-            if began >= due_at || registered != registered_at_check {
-                let keys = self.check(client, store).await;
-                due_at = pacer::HEALTH.due_at(began, keys);
-                registered_at_check = registered;
+            let is_due = match last_check {
+                Some(last) if !last.is_next_due(began, false) => {
+                    last.is_next_due(began, self.probe(client, store).await)
+                }
+                Some(_) | None => true,
+            };
+            if is_due {
+                let keys = tokio::select! {
+                    keys = self.check(client, store) => keys,
+                    never = self.keep_probing(client, store) => match never {},
+                };
+                last_check = Some(LastCheck { began, keys });
                 self.has_checked.send_replace(true);
             }
 
@@ -170,7 +186,7 @@ impl Monitor {
             if self.timer.is_idle() {
                 self.has_checked.send_replace(false);
                 self.state().forget_checks();
-                due_at = Instant::now();
+                last_check = None;
             }
         }
     }
@@ -178,25 +194,63 @@ impl Monitor {
     /// Checks the health, and returns how many keys that has read. A check has no deadline, because its work grows with
     /// the problems. Each of its requests has one.
     async fn check(&self, client: &Client, store: &RemoteMetastore) -> usize {
-        let checked = Health::read(client, store).await.map(Arc::new);
-        if self.is_continuous() {
-            self.gauges.lock().record(checked.as_ref().ok().cloned());
-        }
-
-        match checked {
+        match Health::read(client, store).await.map(Arc::new) {
             Ok(health) => {
                 let keys = health.keys_read;
+                self.record(Some(Arc::clone(&health)));
                 self.state().on_health(health);
                 keys
             }
             Err(error) => {
-                tracing::debug!(%error, "cannot check the cluster");
-                let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
-                let members = members.ok().and_then(Result::ok);
-                self.state().on_failure(Failure { error: error.to_string(), members });
+                self.on_failure(store, error.to_string()).await;
                 0
             }
         }
+    }
+
+    async fn keep_probing(&self, client: &Client, store: &RemoteMetastore) -> Infallible {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            self.probe(client, store).await;
+        }
+    }
+
+    /// Reports the daemons that have failed since the latest check. Returns whether that check is outdated.
+    async fn probe(&self, client: &Client, store: &RemoteMetastore) -> bool {
+        let daemons = match within(PROBE_TIMEOUT, StopCheck::read(client, store)).await {
+            Ok(StopCheck { members, bookies }) => DaemonStates::new(&members, &bookies),
+            Err(error) => {
+                self.on_failure(store, error).await;
+                return true;
+            }
+        };
+
+        let health = self.state().health().cloned();
+        let checked =
+            health.map(|it| DaemonStates::new(&it.members, &it.bookies)).unwrap_or_default();
+        let outages = daemons.failures_since(&checked);
+        // An outage stays until a check replaces it, because the daemon may have missed entries meanwhile.
+        if !outages.is_empty() {
+            self.record(None);
+            self.state().outages = outages;
+        }
+        let state = self.state();
+        daemons != checked || !state.outages.is_empty() || state.failure.is_some()
+    }
+
+    /// Gives the result of a check to the metrics. `None` means that nothing is known, except that there is a problem.
+    fn record(&self, health: Option<Arc<Health>>) {
+        if self.is_continuous() {
+            self.gauges.lock().record(health);
+        }
+    }
+
+    async fn on_failure(&self, store: &RemoteMetastore, error: String) {
+        tracing::debug!(%error, "cannot check the cluster");
+        self.record(None);
+        let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
+        let members = members.ok().and_then(Result::ok);
+        self.state().on_failure(Failure { error, members });
     }
 
     async fn take_scans(&self, client: &Client, store: &RemoteMetastore) {
@@ -211,7 +265,9 @@ impl Monitor {
                     }
                     Err(error) => {
                         tracing::debug!(%error, "cannot scan the cluster");
-                        self.state().history.interrupt_scans(to_unix_ms(SystemTime::now()));
+                        // A scan that fails late has cost as much as any other.
+                        due_at = Instant::now() + began.elapsed();
+                        self.state().on_scan_failure(error.to_string());
                     }
                 }
                 self.has_scanned.send_replace(true);
@@ -257,12 +313,13 @@ impl State {
         self.checked.as_ref().map(|checked| &checked.health)
     }
 
-    /// Returns the bookies that were asked for their last loads.
-    fn registered_bookies(&self) -> BTreeSet<BookieId> {
-        self.loads.bookies.keys().chain(&self.loads.unresponsive).copied().collect()
+    fn on_scan_failure(&mut self, error: String) {
+        self.history.interrupt_scans(to_unix_ms(SystemTime::now()));
+        self.scan_error = Some(error);
     }
 
     fn on_scan(&mut self, scan: ClusterScan) {
+        self.scan_error = None;
         if let Some(shown) = &self.scan
             && is_premature(&shown.health, shown.taken_at, &scan.health)
         {
@@ -279,6 +336,7 @@ impl State {
 
     fn on_health(&mut self, health: Arc<Health>) {
         let time_ms = to_unix_ms(SystemTime::now());
+        self.outages.clear();
         if let Some(previous) = &self.checked {
             if is_premature(&previous.health, previous.at, &health) {
                 return;
@@ -324,6 +382,7 @@ impl State {
     fn forget_checks(&mut self) {
         self.checked = None;
         self.failure = None;
+        self.outages.clear();
         self.member_loads.clear();
     }
 
@@ -331,6 +390,7 @@ impl State {
     fn forget_scans(&mut self) {
         self.history.interrupt_scans(to_unix_ms(SystemTime::now()));
         self.scan = None;
+        self.scan_error = None;
         self.tasks = Tasks::default();
     }
 }

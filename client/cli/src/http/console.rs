@@ -201,7 +201,8 @@ fn invalid(name: &str, text: &str, expected: &str) -> QueryError {
 /// Returns the last scan.
 fn scan(monitor: &Monitor) -> Result<Arc<ClusterScan>, QueryError> {
     let state = monitor.state();
-    let why = state.failure.as_ref().map_or("the first scan is running", |it| &it.error);
+    let error = state.failure.as_ref().map(|it| &it.error).or(state.scan_error.as_ref());
+    let why = error.map_or("the first scan is running", String::as_str);
     state.scan.clone().ok_or_else(|| QueryError::Unavailable(why.to_owned()))
 }
 

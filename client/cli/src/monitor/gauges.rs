@@ -28,7 +28,7 @@ impl ClusterGauges {
         Self { latest: None, checked_at: Instant::now() }
     }
 
-    /// Keeps the result of a check. `None` means that the check has failed.
+    /// Keeps the result of a check. `None` means that the check has failed, or that a daemon has since.
     pub(super) fn record(&mut self, health: Option<Arc<Health>>) {
         if let Some(health) = &health {
             self.checked_at = health.began;

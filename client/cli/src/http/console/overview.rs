@@ -31,6 +31,8 @@ struct Overview<'a> {
     continuous: bool,
     /// Why the last check has failed. Only the members and the loads are current then.
     error: Option<&'a str>,
+    /// Why the latest scan has failed.
+    scan_error: Option<&'a str>,
     findings: Vec<FindingView>,
     metastore: Option<StatusView>,
     /// The Raft entries that each member applies per second.
@@ -86,7 +88,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         None => health.map(|health| &health.members),
     };
     let findings = match (&state.failure, health) {
-        (None, Some(health)) => health.findings.clone(),
+        (None, Some(health)) => [&state.outages[..], &health.findings].concat(),
         // Without a current check, only the problems of the metastore's members can be known.
         (Some(_), _) | (None, None) => {
             members.map(|members| members.findings()).unwrap_or_default()
@@ -110,6 +112,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         check_interval_ms: monitor.check_interval(health.map(|health| &**health)).as_millis(),
         continuous: monitor.is_continuous(),
         error: state.failure.as_ref().map(|failure| failure.error.as_str()),
+        scan_error: state.scan_error.as_deref(),
         findings: findings.iter().map(FindingView::new).collect(),
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),

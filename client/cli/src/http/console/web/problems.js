@@ -41,7 +41,7 @@ export function health({findings, error, checked_at_ms: checkedAt, now_ms: now, 
 export const problem = (tone, ...text) => html('li', {class: tone}, ...text);
 
 /** @param {Overview} overview */
-export function problems({findings, error, surveyed_at_ms: scannedAt, checked_at_ms: checkedAt, bookies, metastore}) {
+export function problems({findings, error, scan_error: scanError, surveyed_at_ms: scannedAt, checked_at_ms: checkedAt, bookies, metastore}) {
   const daemons = new Map([
     ...(metastore?.members ?? []).map(({address}) => pair(address, memberAddress(address))),
     ...bookies.flatMap((it) => [pair(it.id, bookieAddress(it.id)), pair(bookieName(it), bookieAddress(it.id))]),
@@ -50,8 +50,9 @@ export function problems({findings, error, surveyed_at_ms: scannedAt, checked_at
   const isOld = scannedAt !== null && checkedAt !== null && checkedAt - scannedAt > OLD_SCAN_MS;
   return [
     ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...summarized(it, daemons))),
-    error === null && scannedAt === null && problem('info', 'The first scan of the cluster is running.'),
-    error === null && isOld && problem('info', `Sizes, lists and progress are shown as of ${clock(scannedAt)} UTC. The health is current.`),
+    error === null && scanError && problem('warn', `Cannot scan the ledgers: ${scanError}`),
+    error === null && !scanError && scannedAt === null && problem('info', 'The first scan of the cluster is running.'),
+    error === null && isOld && problem('info', `Sizes, lists and progress are shown as of ${clock(scannedAt)} UTC.`),
     error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
   ];
 }

@@ -7,6 +7,7 @@ export interface Overview {
   check_interval_ms: number;
   continuous: boolean;
   error: string | null;
+  scan_error: string | null;
   findings: Finding[];
   metastore: {cluster: string; term: number; members: Member[]} | null;
   member_loads: Record<string, number>;
