@@ -39,6 +39,7 @@ use assignment::{Assignment, Assignments, choose, find_ledger};
 use catch_ups::CatchUps;
 pub(crate) use health::BY_OPERATOR;
 use health::{HealthMonitor, why_read_only};
+use numbers::NumberFile;
 use open_directory::OpenDirectory;
 use ownership::Directory;
 
@@ -355,6 +356,20 @@ impl LedgerDirectories {
     pub(crate) async fn has_all_entries(&self) -> bool {
         let complete = join_all(self.0.open.iter().map(OpenDirectory::has_all_entries)).await;
         !self.has_unavailable() && !complete.contains(&false)
+    }
+
+    /// Returns the highest value that any directory has of an upper bound.
+    pub(crate) async fn highest(&self, bound: NumberFile) -> u64 {
+        let mut highest = 0;
+        for directory in self.open_directories() {
+            highest = highest.max(directory.on_disk(move |disk| bound.read_bound(&*disk)).await);
+        }
+        highest
+    }
+
+    /// Returns whether the mirror of the catalog is kept up to date, and has reached a revision.
+    pub(crate) fn has_mirrored(&self, revision: u64) -> bool {
+        self.0.mirrored.borrow().is_some_and(|mirrored| mirrored >= revision)
     }
 
     /// Waits until the mirror of the catalog has a revision, unless it is not kept up to date.

@@ -150,6 +150,7 @@ fn an_index() -> Vec<u8> {
         ledgers: [(ledger, index::StoredLedger { fenced: true, ..Default::default() })].into(),
         entries: [(ledger, (0..600).map(location).collect())].into(),
         emptied: BTreeSet::new(),
+        forgotten: BTreeSet::new(),
     };
     Index::open(&disk, JOURNAL, 1 << 20).unwrap().commit(&checkpoint).unwrap();
     bytes_of(&disk, index::FILE)

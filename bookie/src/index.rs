@@ -164,6 +164,9 @@ impl Index {
             for (id, ledger) in &checkpoint.ledgers {
                 rows::set_ledger(&mut ledgers, *id, ledger, &mut delta)?;
             }
+            for id in &checkpoint.forgotten {
+                rows::remove_tombstone(&mut ledgers, *id, &mut delta)?;
+            }
 
             // `may_have` uses this exclusive bound to rule out newer ledgers without a disk read.
             let highest_ledger = ledgers.last()?.map_or(0, |(id, _)| id.value());
@@ -185,8 +188,9 @@ impl Index {
             rows::set_journal_files(&mut tables.open_table(JOURNAL_FILES)?, checkpoint, &delta)
         });
         // A commit that has failed may be on disk too.
-        let Checkpoint { ledgers, entries, emptied, .. } = checkpoint;
-        self.rows.on_commit(ledgers.keys().chain(entries.keys()).chain(emptied).copied());
+        let Checkpoint { ledgers, entries, emptied, forgotten, .. } = checkpoint;
+        let changed = ledgers.keys().chain(entries.keys()).chain(emptied).chain(forgotten);
+        self.rows.on_commit(changed.copied());
         committed
     }
 

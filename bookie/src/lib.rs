@@ -40,6 +40,8 @@
 //! * `bookie` and `bookie.copy` hold the bookie's identity. Either is sufficient.
 //! * `.mirror`, in one of the directories, is a copy of the metadata. The bookie continues it after a restart, and rewrites it
 //!   when it has tripled in size. `.mirror.at-<revision>` is a mirror that was set aside, until the next recovery.
+//! * `.forgotten-below` is an id above all ledgers whose tombstones were forgotten, and `.forgotten-at` is a revision of
+//!   the metastore that records their deletions.
 //! * `.probe` is written and synced by health checks.
 //!
 //! On Linux, the journal is written with direct I/O (`O_DIRECT` and `O_DSYNC`), in blocks of 4 KiB. If the file system
@@ -88,8 +90,8 @@
 //!    are less than half live, and copies their live records to the end of the journal, sorted by
 //!    ledger and at a limited rate.
 //! 3. A journal file without live records is dropped after the next checkpoint, and is reused under a new number.
-//!
-//! Tombstones are never removed, because an add may arrive late.
+//! 4. Within three hours, the metastore has the ledger among its deleted ids, and the store *forgets* the tombstone. A late
+//!    writer is then refused because the metastore does not list its ledger.
 //!
 //! While free disk space is low, dropped journal files are deleted instead of reused.
 //! Compaction then selects every journal file that is more than a quarter dead, even the active one, if
@@ -139,6 +141,8 @@
 //! # Limitations
 //! * A corrupt journal file that a replay or a rebuild has found is kept permanently, so that the next rebuild finds
 //!   the corruption again. One that only the scrub has found is compacted as usual.
+//! * Tombstones stay if 0.1.8 or an earlier release has removed their deletion records, or if their ledgers are from
+//!   before the last restore of the metastore.
 //! * Ledgers never move between directories. A lost directory cannot be removed from a bookie, only
 //!   replaced by an empty one with [`Config::rejoin_empty`].
 //! * On macOS, journal space is not preallocated, so only the minimum of free space keeps writes from failing on a full

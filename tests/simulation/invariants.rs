@@ -12,6 +12,7 @@ mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 pub(crate) mod consumers_catch_up;
 mod deleted_stays_deleted;
+pub(crate) mod deletions_stay_proven;
 pub(crate) mod denials_are_intended;
 mod errors_are_true;
 pub(crate) mod floods_add_bounded_delay;

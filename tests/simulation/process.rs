@@ -71,7 +71,7 @@ pub(crate) fn run(test: &str, variables: &[(&str, String)]) -> Outcome {
     drop(running);
     let program = env::current_exe().expect("a running program has a path");
     let output = Command::new(program)
-        .args([test, "--exact", "--nocapture"])
+        .args([test, "--exact", "--include-ignored", "--nocapture"])
         .env(ALONE, test)
         .envs(variables.iter().map(|(name, value)| (name, value)))
         .stdin(Stdio::null())

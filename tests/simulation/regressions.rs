@@ -10,6 +10,7 @@ mod contracts;
 mod control_plane;
 mod copied_disks;
 mod costs;
+mod deletions;
 mod drains;
 mod entry_parts;
 mod founding;

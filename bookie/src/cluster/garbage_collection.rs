@@ -7,31 +7,31 @@
 //! * It *compares* the index of each store with these records: when it may have missed departures, and every hour. An
 //!   entry may arrive at a bookie that the ledger never names, or after its ledger was deleted.
 //!
-//! A *round* handles all departures since the last one together.
+//! A *round* handles all departures since the last one together. Beside the rounds, [`expiry`] removes what the deletions
+//! leave behind.
 
 use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
+use inkfast_catalog::Catalog;
 use inkfast_catalog::subscription::Update;
-use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_metastore::Version;
 use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::history::HistoryCheck;
 use super::moved_replicas::{Claims, Eraser, Failure};
-use super::store_timeout::{in_time, timed_out};
+use super::store_timeout::in_time;
 use crate::directories::LedgerDirectories;
 use crate::service::writers::Writers;
 use crate::store::Store;
 use crate::store::maintenance::compaction::FreeSpace;
 
 mod deleted_ledgers;
-mod missed_deletions;
+mod expiry;
 #[cfg(test)]
 mod tests;
 
@@ -41,17 +41,14 @@ const DELAY: Duration = Duration::from_secs(2);
 const BACKOFF: Backoff = Backoff::from_millis(2000, 30_000);
 /// How often the stores are compared although no departure was missed.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(3600);
-/// How long after a deletion an entry may still arrive. Then no writer uses the ledger any more.
-const LATE_MAX: Duration = Duration::from_secs(1800);
 /// The shortest time between two checkpoints for deletions, unless free space is low. A checkpoint rewrites the rows of
 /// all ledgers that are being written, however little was deleted.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
-/// The timeout of the checkpoint before a comparison.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many ledgers are handled together.
 const BATCH_LEDGERS: usize = 1024;
 
 /// The parts of a bookie that garbage collection works on.
+#[derive(Clone)]
 pub(crate) struct CollectedBookie {
     pub(crate) id: BookieId,
     pub(crate) catalog: Catalog,
@@ -66,15 +63,9 @@ struct Collector {
     stores: Vec<CollectedStore>,
     /// The ledgers for the next round.
     departed: BTreeSet<LedgerId>,
-    /// Whether a deleted ledger may lack its tombstone, and no search for such ledgers has begun since.
-    may_lack_tombstones: bool,
-    /// The running search, if there is one.
-    missed_deletions: JoinSet<Vec<LedgerId>>,
+    /// Whether the bookie may have missed the deletion of a ledger whose writer it would still admit.
+    may_admit_deleted: bool,
     next_comparison_at: Instant,
-    /// The revision at which an earlier comparison of all stores began, and when it ended.
-    earlier_comparison: Option<(Version, Instant)>,
-    /// The version up to which this process has removed the deletion records.
-    removed_up_to: Option<Version>,
 }
 
 struct CollectedStore {
@@ -91,21 +82,27 @@ struct CollectedStore {
 }
 
 /// Collects garbage for as long as the bookie runs. `abandoned` has the ledgers whose pulls were not published.
-pub(crate) async fn run(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<LedgerId>) {
+pub(crate) async fn run(bookie: CollectedBookie, abandoned: mpsc::Receiver<LedgerId>) {
+    tokio::join!(run_rounds(bookie.clone(), abandoned), expiry::run(bookie));
+}
+
+async fn run_rounds(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<LedgerId>) {
     let mut updates = bookie.catalog.subscribe_to_departures(bookie.id);
     let mut collector = Collector::new(bookie);
     let mut backoff = BACKOFF;
     let mut next_round_at = Instant::now() + DELAY;
+    let mut has_subscribed = false;
     loop {
         let departed = tokio::select! {
             Some(ledger) = abandoned.recv() => vec![ledger],
-            Some(Ok(deleted)) = collector.missed_deletions.join_next() => deleted,
             update = updates.next() => match update {
                 Ok(Update::Changes(departed)) => departed,
                 // The subscription has started afresh, so any ledger may have left this bookie unnoticed.
                 Ok(Update::Snapshot(())) => {
                     collector.compare_all();
-                    collector.may_lack_tombstones = true;
+                    // The start of the bookie has already made the writers of earlier ledgers ask the metastore.
+                    collector.may_admit_deleted |= has_subscribed;
+                    has_subscribed = true;
                     backoff.reset();
                     next_round_at = Instant::now();
                     continue;
@@ -155,11 +152,8 @@ impl Collector {
             bookie,
             stores,
             departed: BTreeSet::new(),
-            may_lack_tombstones: false,
-            missed_deletions: JoinSet::new(),
+            may_admit_deleted: false,
             next_comparison_at: now + COMPARISON_INTERVAL,
-            earlier_comparison: None,
-            removed_up_to: None,
         }
     }
 
@@ -179,60 +173,70 @@ impl Collector {
             state.has_failed = false;
             state.note_failed_erasures();
         }
-        if self.may_lack_tombstones && self.missed_deletions.is_empty() {
-            self.may_lack_tombstones = false;
-            let CollectedBookie { id, directories, .. } = &self.bookie;
-            self.missed_deletions.spawn(missed_deletions::find(*id, directories.clone()));
+        if self.may_admit_deleted
+            && let Err(error) = self.refuse_missed_writers().await
+        {
+            tracing::warn!(%error, "cannot get a ledger id to refuse deleted ledgers' writers, retrying");
         }
 
-        let compares_all = self.stores.iter().all(|state| state.must_compare);
         let departed = mem::take(&mut self.departed);
         let collected = self.collect(&departed).await;
         for state in &mut self.stores {
-            state.checkpoint_if_due().await;
+            state.checkpoint_if_due();
         }
-        let compared_at = collected.inspect_err(|_| self.departed.extend(departed))?;
+        collected.inspect_err(|_| self.departed.extend(departed))?;
 
         for state in &mut self.stores {
             state.must_compare = state.has_failed;
         }
-        let is_complete = compares_all && !self.stores.iter().any(|state| state.has_failed);
-        if is_complete && let Some(revision) = compared_at {
-            self.report_progress(revision).await?;
-        }
         Ok(())
     }
 
-    /// Deletes or erases what it can of the departed ledgers. If it has compared any store, returns the revision at
-    /// which that began.
-    async fn collect(&mut self, departed: &BTreeSet<LedgerId>) -> Result<Option<Version>, Failure> {
+    /// Suppose that a ledger is deleted unnoticed, before its first entry has arrived here. No store has it, but its writer
+    /// may still send entries. So the writers of all existing ledgers need the metastore's consent from now on. The next
+    /// comparison finds those that are connected already.
+    async fn refuse_missed_writers(&mut self) -> Result<(), Failure> {
+        let CollectedBookie { catalog, history, writers, .. } = &self.bookie;
+        // A metastore that was rolled back would issue an id that is too low.
+        history.verify().await?;
+        writers.on_missed_deletions(catalog.next_ledger_id().await?);
+        self.may_admit_deleted = false;
+        self.compare_all();
+        Ok(())
+    }
+
+    /// Deletes or erases what it can of the departed ledgers, and of those that the due comparisons find.
+    async fn collect(&mut self, departed: &BTreeSet<LedgerId>) -> Result<(), Failure> {
         let mut may_be_deleted = departed.clone();
         let mut may_be_moved = departed.clone();
-        let mut compared_at = None;
 
-        // A comparison reads the index, so we first write the latest ledgers to it. A store that keeps failing thus
-        // costs the metastore nothing.
+        // We list the ledgers in memory before those in the index, to which they may move meanwhile. That takes no
+        // checkpoint, which a full disk would hold up. A store that has failed refuses, and costs the metastore nothing.
+        let mut stored = Vec::new();
         for state in self.stores.iter_mut().filter(|state| state.must_compare) {
-            let checkpointed = timeout(CHECKPOINT_TIMEOUT, state.store.checkpoint()).await;
-            state.unless_failed(checkpointed.unwrap_or_else(|_| Err(timed_out())));
+            let in_memory = in_time(state.store.live_in_memory()).await;
+            stored.extend(state.unless_failed(in_memory).unwrap_or_default());
         }
         if self.stores.iter().any(CollectedStore::can_compare) {
-            // A ledger that was deleted up to this revision is not in the listing.
-            compared_at = Some(Version::new(self.bookie.catalog.history().await?.revision));
+            let connected = self.bookie.writers.connected_ledgers();
+            stored.extend(connected.into_iter().map(|ledger| (ledger, false)));
             let needed = self.bookie.catalog.all_ledgers_of(self.bookie.id).await?;
+            stored.retain(|(ledger, _)| needed.binary_search(ledger).is_err());
             for state in self.stores.iter_mut().filter(|state| state.can_compare()) {
-                for (ledger, has_entries) in state.ledgers_except(&needed).await {
-                    may_be_deleted.insert(ledger);
-                    if has_entries {
-                        may_be_moved.insert(ledger);
-                    }
+                stored.extend(state.ledgers_except(&needed).await);
+            }
+
+            for (ledger, has_entries) in stored {
+                may_be_deleted.insert(ledger);
+                if has_entries {
+                    may_be_moved.insert(ledger);
                 }
             }
         }
 
         let deleted = self.collect_deleted(&Vec::from_iter(may_be_deleted)).await?;
         self.erase_moved(&Vec::from_iter(may_be_moved.difference(&deleted).copied())).await;
-        Ok(compared_at)
+        Ok(())
     }
 
     /// Erases the spare replicas among some ledgers, and keeps the undecided ones for the next round.
@@ -255,42 +259,6 @@ impl Collector {
                 }
             }
         }
-    }
-
-    /// Notes that no store has anything left of the ledgers that were deleted up to a revision.
-    ///
-    /// An entry may arrive up to `LATE_MAX` after its ledger was deleted. So the bookie gives a deletion record up only
-    /// when a second comparison, at least that much later, has ended too.
-    async fn report_progress(&mut self, compared_at: Version) -> Result<(), CatalogError> {
-        let comparison = (compared_at, Instant::now());
-        let (earlier_revision, ended_at) = *self.earlier_comparison.get_or_insert(comparison);
-        // An unavailable directory may still have entries of these ledgers, so the records must stay until it is back.
-        if ended_at.elapsed() < LATE_MAX || self.bookie.directories.has_unavailable() {
-            return Ok(());
-        }
-        // A tombstone needs its deletion record too.
-        if self.may_lack_tombstones || !self.missed_deletions.is_empty() {
-            return Ok(());
-        }
-        let CollectedBookie { id, catalog, .. } = &self.bookie;
-        catalog.set_collected(*id, earlier_revision).await?;
-        self.earlier_comparison = Some(comparison);
-
-        // One bookie removes the records for all. It needs no substitute, because they wait for its progress anyway.
-        if catalog.bookies().await?.first() != Some(id) {
-            return Ok(());
-        }
-        let collected = catalog.collected_by_all().await?;
-        if let Some(version) = collected
-            && collected != self.removed_up_to
-        {
-            let records = catalog.remove_deletions(version).await?;
-            self.removed_up_to = collected;
-            if records > 0 {
-                tracing::info!(records, "removed deletion records that all bookies have processed");
-            }
-        }
-        Ok(())
     }
 }
 
@@ -345,10 +313,10 @@ impl CollectedStore {
     }
 
     /// Lets the store drop the journal files that have no live records left, and compact the others.
-    async fn checkpoint_if_due(&mut self) {
+    fn checkpoint_if_due(&mut self) {
         let is_due = Instant::now() >= self.next_checkpoint_at || self.free_space.borrow().is_low;
         if self.has_unindexed_deletions && is_due {
-            self.has_unindexed_deletions = in_time(self.store.checkpoint()).await.is_err();
+            self.has_unindexed_deletions = !self.store.request_checkpoint();
             self.next_checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
         }
     }

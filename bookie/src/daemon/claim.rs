@@ -21,6 +21,7 @@ use crate::cluster::read_only;
 use crate::cluster::registration::{add_cookie, fence_writers};
 use crate::cluster::stale_directories::{self, Start};
 use crate::directories::LedgerDirectories;
+use crate::directories::numbers::FORGOTTEN_BELOW;
 use crate::directories::open_directory::OpenDirectory;
 use crate::directories::ownership::{
     self, CheckedDirectories, ClaimedDirectories, GivenDirectories,
@@ -280,6 +281,7 @@ async fn check_start(
     } else {
         Admission::after_restart(catalog.next_ledger_id().await?)
     };
+    let admission = admission.with_forgotten_below(directories.highest(FORGOTTEN_BELOW).await);
     Ok(Some((states, Writers::new(catalog.clone(), admission))))
 }
 

@@ -12,7 +12,6 @@
 //! The file ends before its first invalid record. A new mirror replaces it once that is consistent. A mirror that was
 //! set aside has its revision in its name.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -20,7 +19,6 @@ use bytes::{Buf, Bytes};
 use inkfast_catalog::history::{History, HistoryPoint};
 use inkfast_catalog::mirror::MirrorBatch;
 use inkfast_disk::{Disk, DiskFile};
-use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 
 const FILE: &str = ".mirror";
@@ -215,17 +213,6 @@ pub(crate) fn point(disk: &dyn Disk) -> Option<HistoryPoint> {
         MirrorBatch::decode(batch).ok()?.advance(&mut history);
     }
     Some(history.point()).filter(|point| point.revision > 0)
-}
-
-/// Returns the ledgers whose deletion records in the mirror of a directory name a bookie.
-pub(crate) fn deletions_of(disk: &dyn Disk, bookie: BookieId) -> io::Result<BTreeSet<LedgerId>> {
-    let mut deleted = BTreeSet::new();
-    let Some(mut reader) = MirrorReader::at_start(disk, FILE)? else { return Ok(deleted) };
-    while let Some((_, encoded)) = reader.try_next()? {
-        let Ok(batch) = MirrorBatch::decode(encoded) else { break };
-        batch.advance_deletions(bookie, &mut deleted);
-    }
-    Ok(deleted)
 }
 
 /// Returns the revisions of the mirrors that were set aside.

@@ -25,6 +25,10 @@ pub(super) const LIMBO_END: NumberFile = NumberFile(".incomplete-below");
 pub(crate) const REFUSED_ROLLBACK: NumberFile = NumberFile(".refused-rollback");
 /// The revision that the bookie had seen when another one found that about the metastore that it followed.
 pub(crate) const FOLLOWED_ROLLBACK: NumberFile = NumberFile(".followed-rollback");
+/// An id above all ledgers whose tombstones the directory has forgotten.
+pub(crate) const FORGOTTEN_BELOW: NumberFile = NumberFile(".forgotten-below");
+/// A revision from which on the catalog records the deletions of all these ledgers.
+pub(crate) const FORGOTTEN_AT: NumberFile = NumberFile(".forgotten-at");
 
 impl NumberFile {
     /// Reads the number. Blocks.
@@ -37,6 +41,11 @@ impl NumberFile {
     /// Returns whether the file exists and has no valid number. Blocks.
     pub(super) fn is_unreadable(self, disk: &dyn Disk) -> bool {
         self.read(disk) == 0 && disk.list().is_ok_and(|names| names.iter().any(|it| it == self.0))
+    }
+
+    /// Reads a number that is an upper bound. If its file is corrupt, no bound is known. Blocks.
+    pub(crate) fn read_bound(self, disk: &dyn Disk) -> u64 {
+        if self.is_unreadable(disk) { u64::MAX } else { self.read(disk) }
     }
 
     /// Writes a number durably, unless the file has one that is at least as high. Blocks.

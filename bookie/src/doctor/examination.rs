@@ -18,6 +18,7 @@ use inkfast_protocol::{EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
 use super::report::{IndexReport, JournalFileReport, Problem, Report};
+use crate::directories::numbers::FORGOTTEN_BELOW;
 use crate::index::{EntryLocation, Index, IndexError, IndexOmission, JournalFileInfo};
 use crate::journal::{
     self, JOURNAL_FILE_BYTES_MAX, JournalCorruption, JournalError, JournalFileNumber,
@@ -42,6 +43,7 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
         index: None,
         indexed: JournalPosition::BEGINNING,
         indexed_files: BTreeMap::new(),
+        forgotten_below: FORGOTTEN_BELOW.read_bound(&*directory.disk),
         lookups: Vec::new(),
         located_bytes: BTreeMap::new(),
         unindexed: Problem::new("the journal has entries that are missing from the index"),
@@ -79,6 +81,8 @@ struct Examination {
     indexed: JournalPosition,
     /// The journal files that the index knows.
     indexed_files: BTreeMap<JournalFileNumber, JournalFileInfo>,
+    /// A ledger below this id that the index lacks may have been deleted, and its tombstone forgotten.
+    forgotten_below: u64,
     /// Entries of the journal that wait to be looked up in the index.
     lookups: Vec<(LedgerId, EntryId, RecordLocation)>,
     /// The bytes of the entries that the index locates correctly.
@@ -202,7 +206,10 @@ impl Examination {
             let lookup = index.find(ledger, &ids).and_then(|locations| {
                 // The index rightly lacks the entries of a ledger that was deleted, or moved to other bookies.
                 let is_removed = locations.contains(&None)
-                    && index.ledger(ledger)?.is_some_and(|stored| stored.deleted || stored.moved);
+                    && match index.ledger(ledger)? {
+                        Some(stored) => stored.deleted || stored.moved,
+                        None => ledger.get() < self.forgotten_below,
+                    };
                 Ok((locations, is_removed))
             });
             let (indexed_locations, is_removed) = match lookup {
@@ -229,6 +236,7 @@ impl Examination {
     fn look_up_state(&mut self, ledger: LedgerId, state: &Record) {
         let Some(index) = &self.index else { return };
         let stored = match index.ledger(ledger) {
+            Ok(None) if ledger.get() < self.forgotten_below => return,
             Ok(stored) => stored.unwrap_or_default(),
             Err(error) => return self.on_index_failed(&error),
         };

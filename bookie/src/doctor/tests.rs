@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::directories::identity::{self, BookieIdentity, DirectoryIdentity};
+use crate::directories::numbers::FORGOTTEN_BELOW;
 use crate::index::Checkpoint;
 use crate::journal::RecordLocation;
 use crate::metrics::DirectoryMetrics;
@@ -130,6 +131,26 @@ async fn a_sound_directory_has_no_problems_even_after_a_kill() {
 }
 
 #[tokio::test]
+async fn the_records_of_a_forgotten_ledger_are_no_problem_below_the_bound() {
+    let disk = directory(false).await;
+    let opening = Arc::new(disk.clone());
+    let memory = MemoryBudget::LITTLE;
+    let metrics = DirectoryMetrics::none();
+    let opened =
+        Store::open(opening, JOURNAL, Executor::Inline, memory, no_ledger_ids(), metrics).await;
+    let (store, _, task) = opened.unwrap();
+    store.forget_tombstones(vec![ledger(3)]).await.unwrap();
+    drop(store);
+    task.await.unwrap();
+
+    for (bound, is_sound) in [(3, false), (4, true)] {
+        FORGOTTEN_BELOW.raise(&disk, bound).unwrap();
+        let report = examine(&disk);
+        assert_eq!(report.problems.is_empty(), is_sound, "{}", descriptions(&report));
+    }
+}
+
+#[tokio::test]
 async fn flipped_bits_are_reported_with_their_entries() {
     let disk = directory(false).await;
     let locations = locations(&disk);
@@ -221,6 +242,7 @@ async fn examine_emptied(moved: bool) -> Report {
         ledgers: BTreeMap::from([(ledger(1), stored)]),
         entries: BTreeMap::new(),
         emptied: BTreeSet::from([ledger(1)]),
+        forgotten: BTreeSet::new(),
     };
     index.commit(&checkpoint).unwrap();
     drop(index);

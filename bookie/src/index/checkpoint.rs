@@ -28,6 +28,8 @@ pub(crate) struct Checkpoint {
     pub(crate) entries: BTreeMap<LedgerId, Vec<(EntryId, EntryLocation)>>,
     /// Ledgers that lose all their entries, including new ones in `entries`.
     pub(crate) emptied: BTreeSet<LedgerId>,
+    /// Ledgers whose rows are removed, if they are tombstones.
+    pub(crate) forgotten: BTreeSet<LedgerId>,
 }
 
 /// The index's row of a journal file.

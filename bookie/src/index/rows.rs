@@ -2,7 +2,7 @@
 //!
 //! Each value is a protobuf message after a checksum, which also covers the row's key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use inkfast_protocol::{EntryId, LedgerId, WriterId};
@@ -102,6 +102,22 @@ pub(super) fn set_ledger(
     };
     let old_files = old_state.state_files;
     delta.move_state(&old_files, &new_state.state_files);
+    Ok(())
+}
+
+/// Removes the row of a ledger and its pins, if the ledger is deleted.
+pub(super) fn remove_tombstone(
+    ledgers: &mut Table<'_, u64, &'static [u8]>,
+    id: LedgerId,
+    delta: &mut LiveBytesDelta,
+) -> Result<(), IndexError> {
+    let found = ledgers.get(id.get())?.map(|row| ledger(id.get(), row.value())).transpose()?;
+    if let Some((_, stored)) = found
+        && stored.deleted
+    {
+        ledgers.remove(id.get())?;
+        delta.move_state(&stored.state_files, &BTreeSet::new());
+    }
     Ok(())
 }
 

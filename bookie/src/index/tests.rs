@@ -70,6 +70,7 @@ fn checkpoint(batches: u32) -> Checkpoint {
         ledgers: BTreeMap::new(),
         entries: BTreeMap::new(),
         emptied: BTreeSet::new(),
+        forgotten: BTreeSet::new(),
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::{BookieService, Served, bad_request, decode};
 use crate::directories::LedgerStore;
 use crate::directories::mirror_file::{MirrorReader, list_set_aside, point};
-use crate::directories::numbers::REFUSED_ROLLBACK;
+use crate::directories::numbers::{FORGOTTEN_AT, REFUSED_ROLLBACK};
 use crate::directories::open_directory::OpenDirectory;
 
 /// How long the metastore may take to show that it is running.
@@ -75,6 +75,11 @@ impl BookieService {
 
         // `first_ledger` is the number at which the last restore continued. A refusal from before it no longer counts.
         result.has_refused_rollback = refused_at_revision > newest_mirror.first_ledger;
+        // A tombstone is forgotten only when the mirror has its deletion. If that mirror is lost, a recovery from an older
+        // backup would take the deleted ledger for one that has never had an entry here.
+        if newest_mirror.revision < self.directories.highest(FORGOTTEN_AT).await {
+            result.is_complete = false;
+        }
         result.mirror_revision = newest_mirror.revision;
         result.mirror_era = newest_mirror.era;
         result.mirror_first_ledger = newest_mirror.first_ledger;
@@ -177,6 +182,7 @@ async fn length_through(
 
 #[cfg(test)]
 mod tests {
+    use inkfast_catalog::mirror::MirrorBatch;
     use inkfast_disk::{Executor, MemoryDisk};
     use inkfast_protocol::EntryHeader;
     use inkfast_protocol::gate::AddSource;
@@ -185,16 +191,15 @@ mod tests {
 
     use super::*;
     use crate::directories::LedgerDirectories;
+    use crate::directories::mirror_file::MirrorWriter;
     use crate::directories::ownership::Directory;
     use crate::journal;
     use crate::memory_budget::MIN_BYTES;
     use crate::service::access::LedgerAccess;
     use crate::store::{AddRequest, no_ledger_ids};
 
-    #[tokio::test]
-    async fn a_fence_that_is_not_drained_is_refused() {
-        let disk = MemoryDisk::new();
-        journal::create(&disk, Uuid::nil()).unwrap();
+    async fn bookie(disk: &MemoryDisk) -> BookieService {
+        journal::create(disk, Uuid::nil()).unwrap();
         let usable =
             vec![(Directory { path: "d".into(), disk: Arc::new(disk.clone()) }, Uuid::nil())];
         let opened = LedgerDirectories::open(
@@ -205,7 +210,32 @@ mod tests {
             Executor::Threads,
             no_ledger_ids(),
         );
-        let bookie = BookieService::new(opened.await.unwrap().directories, LedgerAccess::default());
+        BookieService::new(opened.await.unwrap().directories, LedgerAccess::default())
+    }
+
+    #[tokio::test]
+    async fn a_bookie_is_incomplete_if_its_mirror_lacks_the_deletions_that_it_has_forgotten() {
+        let disk = MemoryDisk::new();
+        let bookie = bookie(&disk).await;
+        for directory in bookie.directories.open_directories() {
+            assert!(directory.set_incarnation(1, Uuid::nil()).await);
+        }
+        let request = Frame::message(kind::SURVEY, &Survey { fence_below: None });
+        assert!(bookie.survey(&request).await.unwrap().is_complete);
+
+        FORGOTTEN_AT.raise(&disk, 7).unwrap();
+        assert!(!bookie.survey(&request).await.unwrap().is_complete);
+        let mut mirror = MirrorWriter::create(Arc::new(disk)).unwrap();
+        for (revision, is_complete) in [(6, false), (7, true)] {
+            mirror.append(&MirrorBatch::end_of_scan(revision)).unwrap();
+            assert_eq!(bookie.survey(&request).await.unwrap().is_complete, is_complete);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_fence_that_is_not_drained_is_refused() {
+        let disk = MemoryDisk::new();
+        let bookie = bookie(&disk).await;
         let journal_file =
             disk.list().unwrap().into_iter().filter(|it| it.starts_with("log-")).max();
         let hanging = disk.hang_syncs(&journal_file.unwrap());

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::connected::{Connected, Connection};
+use crate::cluster::history::HistoryCheck;
 
 /// How long the metastore may take to return a ledger's state: less than a client waits for an add.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,11 +20,24 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A ledger, and the entry at which its writer has resumed.
 type SessionKey = (LedgerId, EntryId);
 
+/// Keeps the tombstone of a writer's ledger from being forgotten, until it is dropped.
+pub(crate) struct Admitted {
+    ledger: LedgerId,
+    admission: Arc<Mutex<Admission>>,
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        self.admission.lock().on_session_ended(self.ledger);
+    }
+}
+
 /// Counts a writer as connected until it is dropped.
-pub(super) struct Session {
+pub(crate) struct Session {
     // Fields are dropped in this order, so the session has ended before its end is reported.
     _connection: Connection<SessionKey>,
     _report: ReportEnd,
+    _admitted: Admitted,
 }
 
 struct ReportEnd {
@@ -68,11 +82,17 @@ impl Writers {
         Self { catalog: Some(catalog), admission: Arc::new(admission.into()), ..Self::default() }
     }
 
-    /// Admits a writer, or refuses it as fenced. If the disks may have lost a fence, the ledger's state in the
+    /// Admits a writer, or refuses it as fenced. If the disks may lack a fence or a tombstone, the ledger's state in the
     /// metastore decides.
-    pub(super) async fn admit(&self, ledger: LedgerId) -> Result<(), Refusal> {
+    pub(crate) async fn admit(
+        &self,
+        ledger: LedgerId,
+        history: Option<&HistoryCheck>,
+    ) -> Result<Admitted, Refusal> {
+        self.admission.lock().on_session_begun(ledger);
+        let admitted = Admitted { ledger, admission: Arc::clone(&self.admission) };
         if self.admission.lock().decide(ledger) == Decision::Accept {
-            return Ok(());
+            return Ok(admitted);
         }
         // Without a catalog, nothing can show that the ledger is still open.
         let Some(catalog) = &self.catalog else { return Err(Refusal::Fenced) };
@@ -86,9 +106,28 @@ impl Writers {
             Ok(Err(error)) => return Err(cannot_check(&error)),
             Err(_) => return Err(cannot_check(&"the metastore timed out")),
         };
+        let needs_history = self.admission.lock().needs_history(ledger);
+        if needs_history && let Some(history) = history {
+            let history = history.verify_in_time().await.map_err(|why| cannot_check(&why))?;
+            // A restore passes that check even if the state was read before it. It leaves no earlier ledger open.
+            if ledger.get() < history.point().first_ledger {
+                return Err(Refusal::Fenced);
+            }
+        }
 
         // `on_state` accepts the writer only if the ledger exists and is open.
-        if self.admission.lock().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
+        let is_open = self.admission.lock().on_state(ledger, state);
+        if is_open { Ok(admitted) } else { Err(Refusal::Fenced) }
+    }
+
+    /// Returns whether the tombstone of a ledger may be forgotten. If so, its writer is refused without it.
+    pub(crate) fn forget(&self, ledger: LedgerId) -> bool {
+        self.admission.lock().forget(ledger)
+    }
+
+    /// Admits no further writer of a ledger below this id without asking the metastore, unless it is connected.
+    pub(crate) fn on_missed_deletions(&self, first_new: LedgerId) {
+        self.admission.lock().on_missed_deletions(first_new);
     }
 
     /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped. A recovery writes
@@ -108,10 +147,12 @@ impl Writers {
     }
 
     /// Notes the add session of a writer that was admitted.
-    pub(super) fn connect(&self, ledger: LedgerId, resumes_at: EntryId) -> Session {
+    pub(crate) fn connect(&self, admitted: Admitted, resumes_at: EntryId) -> Session {
+        let ledger = admitted.ledger;
         let _connection = self.sessions.insert((ledger, resumes_at));
         self.watches.lock().on_change(ledger);
-        Session { _connection, _report: ReportEnd { ledger, watches: Arc::clone(&self.watches) } }
+        let _report = ReportEnd { ledger, watches: Arc::clone(&self.watches) };
+        Session { _connection, _report, _admitted: admitted }
     }
 
     /// Watches a ledger if its writer is connected and sends all entries from `end` on. Returns whether it is.
@@ -134,7 +175,7 @@ impl Writers {
         self.sessions.all().into_iter().map(|(ledger, _)| ledger).collect()
     }
 
-    pub(super) fn is_connected(&self, ledger: LedgerId) -> bool {
+    pub(crate) fn is_connected(&self, ledger: LedgerId) -> bool {
         self.resumes_at(ledger).is_some()
     }
 

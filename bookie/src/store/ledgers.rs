@@ -412,6 +412,12 @@ impl Ledgers {
         ids
     }
 
+    /// Returns the live ledgers in memory, each with whether it has entries.
+    pub(super) fn live(&self) -> Vec<(LedgerId, bool)> {
+        let live = self.all.iter().filter(|(_, ledger)| ledger.is_live());
+        live.map(|(id, ledger)| (*id, ledger.last().is_some())).collect()
+    }
+
     /// Takes all changes that the index lacks, for a checkpoint. Their entries can be found here
     /// until [`on_checkpointed`](Self::on_checkpointed).
     pub(super) fn take_updates(&mut self) -> BTreeMap<LedgerId, LedgerUpdate> {

@@ -10,9 +10,9 @@ use uuid::Uuid;
 use crate::CatalogError;
 use crate::moves::Intent;
 use crate::proto::{
-    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, Eras,
-    LogRetention, MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest,
-    StoredOptions, StoredOrigin, StoredProperties,
+    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DeletedBlock, DirectoryState,
+    Eras, LogRetention, MissingEntries, RebalanceProgress, Registration, RepairSettings,
+    RollRequest, StoredOptions, StoredOrigin, StoredProperties,
 };
 use crate::value::Value;
 
@@ -111,6 +111,8 @@ keys! {
     Replica(bookie: BookieId, ledger: LedgerId) = "holdings/" => MissingEntries, All, Ledger, LedgerOrOwn;
     /// the last metadata of a deleted ledger, without the custom part. The bookies may delete its entries.
     Deleted(ledger: LedgerId) = "deleted/" => LedgerMetadata, All, Ledger, LedgerOrDelete;
+    /// which ledgers of a [block of ids](crate::deleted_ids) were deleted, by the block's first id.
+    DeletedIds(first: LedgerId) = "deleted-ids/" => DeletedBlock, All, No, Conditional;
     /// the [moves](crate::moves) of a ledger's replicas that are planned or in progress.
     Intent(ledger: LedgerId) = "intents/" => Intent, All, No, Conditional;
 
@@ -145,7 +147,7 @@ keys! {
     LastRegistration(bookie: BookieId) = "places/" => Registration, All, No, Own;
     /// the newest known state of a bookie's data directory, by the id of its journal.
     Directory(bookie: BookieId, journal: Uuid) = "directories/" => DirectoryState, All, No, Own;
-    /// the version of the deletion records up to which a bookie has deleted the entries.
+    /// the version of the deletion records up to which a bookie has deleted the entries. Only 0.1.8 and earlier use it.
     Collected(bookie: BookieId) = "collected/" => u64, All, No, Own;
 
     /// lists a bookie whose ledgers are moved to others.
@@ -207,7 +209,7 @@ pub(crate) enum Access {
     Ledger,
     /// Likewise, and a bookie also changes the keys of its own replicas.
     LedgerOrOwn,
-    /// Likewise, and bookies also delete the key once all of them have deleted the entries.
+    /// Likewise, and bookies also delete the key when they fold it into the deleted ids.
     LedgerOrDelete,
     /// With the permission for the operation on the log.
     Log,
@@ -404,6 +406,7 @@ mod tests {
             (Key::Request(uuid), "requests/UUID"),
             (Key::Replica(bookie, id), "holdings/UUID/ID"),
             (Key::Deleted(id), "deleted/ID"),
+            (Key::DeletedIds(id), "deleted-ids/ID"),
             (Key::Intent(id), "intents/ID"),
             (Key::Log(name()), "logs/logs/a:"),
             (Key::Leader(name()), "leaders/logs/a:"),

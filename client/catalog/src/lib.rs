@@ -15,8 +15,8 @@
 //!    the evidence on which a health check counts the replica as complete.
 //! 4. If the bookie is lost or drained, a [move](moves) gives the replica and its key to another bookie. The source
 //!    [erases](erasure) its entries once all bookies of the ledger have verified theirs.
-//! 5. The deletion of the ledger leaves a [`Key::Deleted`]. Each bookie then deletes its entries, and the
-//!    [record](deletions) is removed after the last one has.
+//! 5. The deletion of the ledger leaves a [`Key::Deleted`]. Each bookie then deletes its entries. The
+//!    [record](deletions) is later folded into the [deleted ids](deleted_ids).
 //!
 //! # The life of a record
 //! A [log](logs) is a chain of ledgers. Its records are deleted by a trim, with the log, or by its [`retention`]
@@ -50,6 +50,7 @@ pub mod backup;
 mod bookies;
 mod coalescer;
 pub mod cursors;
+pub mod deleted_ids;
 pub mod deletions;
 pub mod directories;
 pub mod erasure;

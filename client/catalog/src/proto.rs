@@ -407,3 +407,10 @@ pub mod r#move {
         Failed(::prost::alloc::string::String),
     }
 }
+/// Which ledgers of a block of consecutive ids were deleted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedBlock {
+    /// The lengths of alternating runs of ids, from the block's first id on: other ids, deleted ones, other ids, and so on.
+    #[prost(uint32, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<u32>,
+}

@@ -15,7 +15,8 @@
 use std::collections::BTreeSet;
 
 use inkfast::Error;
-use inkfast_catalog::Key;
+use inkfast_catalog::deleted_ids::DeletedIds;
+use inkfast_catalog::{Key, Kind};
 use inkfast_metastore::state::LEAP;
 use inkfast_protocol::{BookieId, LedgerId};
 
@@ -235,6 +236,14 @@ fn make_plan(
     snapshot.update(sources.catalog.clone());
 
     ignore_foreign_tombstones(&mut inventory, sources);
+    // The deleted ids stand in for the tombstones that the bookies have forgotten. A restore from a backup alone has lost
+    // those since the backup.
+    inventory.deleted_ids = DeletedIds::of(&snapshot);
+    for mirror in &sources.mirrors_before_restores {
+        inventory.deleted_ids.add_snapshot(mirror);
+    }
+    inventory.deleted_ids.write(&mut snapshot);
+
     let undo = Undo::apply(&mut snapshot, sources, facts, &inventory);
     let bookies = Bookies::classify(&snapshot, sources, &undo, facts, &inventory);
     Ok(Plan::new(snapshot, &undo, bookies, inventory.ledgers)?)
@@ -244,8 +253,23 @@ fn make_plan(
 /// history in two, and a bookie is *foreign* if it has followed the history that we do not recover.
 ///
 /// Suppose that a foreign bookie has deleted ledger 7, which the recovered catalog still has. The deletion does not
-/// count. Instead, the bookie is marked as incomplete, because it has lost a replica.
+/// count. Instead, the bookie is marked as incomplete, because it has lost a replica. It may also have forgotten the
+/// tombstone since, if ledger 7 is among the deleted ids of its history.
 fn ignore_foreign_tombstones(inventory: &mut ClusterInventory, sources: &Sources<'_>) {
+    for (key, _) in sources.catalog.of_kind(Kind::Ledger) {
+        if let Key::Ledger(ledger) = key
+            && sources.deleted_by_foreign.contains(ledger)
+        {
+            let holdings = inventory.ledgers.get(&ledger);
+            for (bookie, is_complete) in &mut inventory.is_complete {
+                let has_holding = holdings.is_some_and(|holdings| holdings.contains_key(bookie));
+                if sources.foreign.contains(bookie) && !has_holding {
+                    *is_complete = false;
+                }
+            }
+        }
+    }
+
     for &bookie in &sources.foreign {
         for (&ledger, holdings) in &mut inventory.ledgers {
             let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);

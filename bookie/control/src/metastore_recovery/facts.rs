@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::Key;
+use inkfast_catalog::deleted_ids::DeletedIds;
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::mirror::Snapshot;
@@ -104,6 +105,8 @@ pub(super) struct ClusterInventory {
     /// The bookies that have responded, each with whether it has every entry that it has acknowledged.
     pub(super) is_complete: BTreeMap<BookieId, bool>,
     pub(super) ledgers: BTreeMap<LedgerId, Holdings>,
+    /// The deleted ledgers whose tombstones the bookies may have forgotten.
+    pub(super) deleted_ids: DeletedIds,
 }
 
 /// The state of a catalog, and the bookies that may have confirmed records under it.
@@ -154,8 +157,11 @@ impl ClusterInventory {
         self.is_complete.contains_key(&bookie)
     }
 
-    /// Returns whether any bookie has deleted a ledger.
+    /// Returns whether any bookie has a tombstone of a ledger, or may have forgotten one.
     pub(super) fn has_tombstone(&self, ledger: LedgerId) -> bool {
+        if self.deleted_ids.contains(ledger) {
+            return true;
+        }
         let Some(holdings) = self.ledgers.get(&ledger) else { return false };
         holdings.values().any(|holding| holding.deleted)
     }

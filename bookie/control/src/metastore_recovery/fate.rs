@@ -9,7 +9,7 @@
 pub(crate) struct Evidence {
     /// Whether the snapshot is a mirror, and not a backup.
     pub(crate) is_mirror: bool,
-    /// Whether a bookie has a tombstone for the ledger.
+    /// Whether a bookie has a tombstone for the ledger, or the ledger is among the deleted ids.
     pub(crate) has_tombstone: bool,
     /// Whether the ledger is older than an earlier restore.
     pub(crate) precedes_restore: bool,

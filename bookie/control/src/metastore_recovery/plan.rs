@@ -19,6 +19,7 @@
 
 use std::collections::BTreeMap;
 
+use inkfast_catalog::deleted_ids::DeletedIds;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{CatalogError, Key};
 use inkfast_protocol::log::Link;
@@ -62,6 +63,8 @@ pub struct Plan {
     bookies: Bookies,
     /// What the bookies store of each ledger.
     stored: BTreeMap<LedgerId, Holdings>,
+    /// The deleted ledgers whose tombstones the bookies may have forgotten.
+    deleted_ids: DeletedIds,
     report: Report,
     /// Whether the writers are fenced, and the operator has accepted any loss.
     may_be_written: bool,
@@ -87,6 +90,7 @@ impl Plan {
     ) -> Result<Self, CatalogError> {
         let mut plan = Self {
             first_since_restore: snapshot.first_ledger_since_restore(),
+            deleted_ids: DeletedIds::of(&snapshot),
             snapshot,
             bookies,
             stored,

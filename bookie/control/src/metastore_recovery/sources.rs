@@ -44,7 +44,8 @@
 //!
 //! Even then, a bookie neither deletes nor serves the entries of a ledger as those of another one with the same id,
 //! because a request also names the ledger's writer. A replica that only a recovery has written before 0.1.5 has no
-//! stored writer, and lacks that protection.
+//! stored writer, and lacks that protection. So does a deletion whose record was folded into the deleted ids, if the
+//! bookie still follows the rolled-back metastore an hour or two after that deletion.
 //!
 //! The members detect a divergence only through a member with the newer history. That records its applied index every
 //! 100 ms, so a crash can hide its last changes. Only about the last 100 terms are compared, and a leader that caught
@@ -54,6 +55,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_catalog::deleted_ids::DeletedIds;
 use inkfast_catalog::history::History;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::BookieId;
@@ -71,6 +73,8 @@ pub(super) struct Sources<'a> {
     pub(super) mirrors_before_restores: Vec<&'a Snapshot>,
     /// The responding bookies that have followed another history.
     pub(super) foreign: BTreeSet<BookieId>,
+    /// The ledgers that these bookies may have deleted and forgotten in their history.
+    pub(super) deleted_by_foreign: DeletedIds,
     /// The bookies that another history knows. They may have confirmed records in it, even if they were idle.
     pub(super) named_by_other_history: BTreeSet<BookieId>,
 }
@@ -99,11 +103,13 @@ impl<'a> Sources<'a> {
         }
 
         let chosen = choose_catalog(&request.backup, facts)?;
+        let foreign = foreign_bookies(&chosen.history, facts);
         Ok(Self {
             catalog: chosen.catalog,
             mirror_bookie: chosen.bookie,
             mirrors_before_restores: mirrors_before_restores(chosen.catalog, facts)?,
-            foreign: foreign_bookies(&chosen.history, facts),
+            deleted_by_foreign: deleted_ids_of(&foreign, facts)?,
+            foreign,
             named_by_other_history: named_by_other_history(&chosen.history, &summaries),
         })
     }
@@ -131,6 +137,27 @@ impl<'a> Candidate<'a> {
     fn supersedes(&self, other: &Self) -> bool {
         self.history.includes(other.history.point()) && !self.history.is_rolled_back
     }
+}
+
+/// Returns the deleted ids in the mirrors of some bookies. An error names a mirror that must be read first. Only the
+/// newest mirror of each history is needed.
+fn deleted_ids_of(bookies: &BTreeSet<BookieId>, facts: &Facts) -> Result<DeletedIds, Need> {
+    let responses = bookies.iter().map(|bookie| &facts.responses[bookie]);
+    let mut newest_first: Vec<&Response> = responses.filter(|bookie| bookie.has_mirror()).collect();
+    newest_first.sort_by_key(|bookie| Reverse(bookie.survey.mirror_revision));
+
+    let mut deleted = DeletedIds::default();
+    let mut histories: Vec<History> = Vec::new();
+    for bookie in newest_first {
+        // A release whose mirror has no era forgets no tombstone.
+        let Some(point) = bookie.point() else { continue };
+        if !histories.iter().any(|history| history.includes(point)) {
+            let mirror = bookie.mirror(WhichMirror::Current)?;
+            deleted.add_snapshot(mirror);
+            histories.push(mirror.history());
+        }
+    }
+    Ok(deleted)
 }
 
 /// Returns the summaries of all catalogs that we have so far: the operator's sources, and the mirrors that were read.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use inkfast_protocol::Replication;
 
-use oracle::judge;
+use oracle::{judge, judge_forgetting};
 use story::{Case, FATES, Fate, LEAPS, PASTS, Past, SOURCES, Source};
 
 mod driver;
@@ -17,6 +17,8 @@ mod story;
 
 /// The sampled test runs one in this many cases. It runs fewer with debug assertions, because that build is slow.
 const SAMPLING: usize = if cfg!(debug_assertions) { 401 } else { 13 };
+/// The same for the cases with forgotten tombstones.
+const FORGETTING_SAMPLING: usize = if cfg!(debug_assertions) { 2003 } else { 211 };
 /// The same for each moment of a leap.
 const LEAP_SAMPLING: usize = if cfg!(debug_assertions) { 2003 } else { 211 };
 
@@ -61,6 +63,36 @@ fn no_confirmed_position_is_lost_without_a_gap_or_used_twice() {
 #[test]
 fn a_leap_of_epochs_breaks_no_guarantee() {
     judge_all(cases_with_leaps(LEAP_SAMPLING));
+}
+
+#[test]
+fn forgotten_tombstones_change_no_recovery_for_the_worse() {
+    // Tombstones matter most where a bookie has missed a deletion, or has followed another history.
+    let is_central = |case: &Case| {
+        case.fates.len() <= 3 && case.fates.iter().all(|it| matches!(it, Fate::Up | Fate::Stale))
+    };
+    judge_all_slowly(cases().into_iter().filter(is_central));
+    judge_all_slowly(cases().into_iter().step_by(FORGETTING_SAMPLING));
+}
+
+#[test]
+#[ignore = "slow: plays all cases twice"]
+fn all_cases_hold_with_forgotten_tombstones() {
+    judge_all_slowly(cases());
+}
+
+fn judge_all_slowly(cases: impl IntoIterator<Item = Case>) {
+    let mut failures = Vec::new();
+    for case in cases {
+        let quick = case.play();
+        let slow = case.play_slowly();
+        for source in SOURCES {
+            if let Err(why) = judge_forgetting(&case, &quick, &slow, source) {
+                failures.push(format!("{why}: {case:?}, from {source:?}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// The sample misses this case. The first two bookies write a ledger that no mirror has, and the stale ones get its id

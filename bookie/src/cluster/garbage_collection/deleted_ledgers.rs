@@ -3,21 +3,23 @@
 //! A ledger is collected only if, at a single revision, the metastore has a deletion record for it
 //! and does not list it. Either alone proves nothing: a metastore that was restored from a backup
 //! has forgotten ledgers, and a record may have been written by mistake. The metastore must also have the
-//! bookie's [history](crate::cluster::history), and the entries must be those of the record's writer.
+//! bookie's [history](crate::cluster::history), and the entries must be those of the record's writer. A record that was
+//! [folded](inkfast_catalog::deleted_ids) names no writer, and so counts only for a ledger since the last restore.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use inkfast_catalog::deleted_ids::is_unambiguous;
 use inkfast_catalog::deletions::DeletedLedger;
 use inkfast_metastore::Version;
 use inkfast_protocol::{LedgerId, LedgerIdentity, Refusal};
 use tokio::time::timeout;
 
-use super::missed_deletions::is_absent;
 use super::{BATCH_LEDGERS, Collector};
 use crate::cluster::moved_replicas::Failure;
 use crate::cluster::store_timeout::in_time;
+use crate::directories::LedgerDirectories;
 use crate::store::{Presence, Store};
 
 /// How long a deletion waits for the mirror of the catalog. After an outage, all bookies scan the catalog at once.
@@ -31,24 +33,26 @@ impl Collector {
         ledgers: &[LedgerId],
     ) -> Result<BTreeSet<LedgerId>, Failure> {
         let mut recorded = BTreeSet::new();
-        let mut latest_version = None;
         let mut due = Vec::new();
         for batch in ledgers.chunks(BATCH_LEDGERS) {
             let deleted = self.bookie.catalog.deletions_among(batch).await?;
             recorded.extend(deleted.iter().map(|deleted| deleted.ledger));
-            latest_version =
-                latest_version.max(deleted.iter().map(|deleted| deleted.version).max());
             due.extend(self.due(deleted).await);
         }
 
-        // One wait covers all batches, so a mirror that hangs costs only one timeout. It also covers the ledgers whose
-        // tombstones must wait, which a search of the mirror will find.
-        if let Some(version) = latest_version {
+        // One wait covers all batches, so a mirror that hangs costs only one timeout.
+        if let Some(version) = due.iter().map(|deleted| deleted.version).max() {
             self.wait_for_mirror(version).await;
         }
         for batch in due.chunks(BATCH_LEDGERS) {
-            let confirmed = self.bookie.catalog.confirm_deletions(batch).await?;
-            self.bookie.history.verify().await?;
+            let mut confirmed = self.bookie.catalog.confirm_deletions(batch).await?;
+            let history = self.bookie.history.verify().await?;
+            let first_since_restore = LedgerId::new(history.point().first_ledger);
+            for DeletedLedger { ledger, record, .. } in batch {
+                if record.is_none() && !is_unambiguous(*ledger, first_since_restore) {
+                    confirmed.retain(|other| other != ledger);
+                }
+            }
             self.delete(confirmed).await;
         }
         Ok(recorded)
@@ -84,8 +88,10 @@ impl Collector {
 
         // A bookie of the ledger that has no record of it needs a tombstone, which refuses late adds.
         let mut has_failed = self.stores.iter().any(|state| state.has_failed);
-        for DeletedLedger { ledger, bookies, .. } in &deleted {
-            if due.contains(ledger) || !bookies.contains(&self.bookie.id) {
+        for DeletedLedger { ledger, record, .. } in &deleted {
+            let is_named = record.as_ref().is_some_and(|it| it.bookies.contains(&self.bookie.id));
+            let expects_adds = is_named || self.bookie.writers.is_connected(*ledger);
+            if due.contains(ledger) || !expects_adds {
                 continue;
             }
             // Each further question would wait for the same store.
@@ -98,7 +104,9 @@ impl Collector {
                     Err(_) => has_failed = true,
                 }
             }
-            self.may_lack_tombstones |= has_failed;
+            if has_failed {
+                self.do_without_tombstone(*ledger);
+            }
         }
         deleted.retain(|deleted| {
             due.contains(&deleted.ledger) && !ambiguous.contains(&deleted.ledger)
@@ -125,13 +133,24 @@ impl Collector {
             }
         }
 
+        let mut has_failed = false;
         for ledger in unknown {
-            if let Err(refusal) = in_time(self.refuse_late_adds(ledger)).await {
-                tracing::debug!(%ledger, %refusal, "cannot write a tombstone, retrying");
-                // The next search finds the remaining ledgers too.
-                self.may_lack_tombstones = true;
-                return;
+            // Each further tombstone would wait for the same store.
+            if !has_failed && let Err(refusal) = in_time(self.refuse_late_adds(ledger)).await {
+                tracing::debug!(%ledger, %refusal, "cannot write a tombstone");
+                has_failed = true;
             }
+            if has_failed {
+                self.do_without_tombstone(ledger);
+            }
+        }
+    }
+
+    /// Lets the admission refuse the writer of a deleted ledger that gets no tombstone. If that writer is connected
+    /// already, the next round tries the tombstone again.
+    fn do_without_tombstone(&mut self, ledger: LedgerId) {
+        if !self.bookie.writers.forget(ledger) {
+            self.departed.insert(ledger);
         }
     }
 
@@ -145,9 +164,18 @@ impl Collector {
     }
 }
 
-/// Returns whether a store's records belong to the deleted ledger, and not to another one with the same id.
+/// Returns whether the bookie certainly has no record of a ledger, not even its tombstone. While a store is uncertain
+/// about that, it refuses the writer of the ledger anyway.
+async fn is_absent(directories: &LedgerDirectories, ledger: LedgerId) -> Result<bool, Refusal> {
+    let presence = async { directories.find_by_id(ledger).await?.presence(ledger).await };
+    Ok(in_time(presence).await? == Presence::Absent)
+}
+
+/// Returns whether a store's records belong to the deleted ledger, as far as the deletion record tells, and not to
+/// another one with the same id.
 async fn is_same(store: &Store, deleted: &DeletedLedger) -> (LedgerId, Result<bool, Refusal>) {
-    let ledger = LedgerIdentity { id: deleted.ledger, creation: deleted.writer };
+    let Some(record) = &deleted.record else { return (deleted.ledger, Ok(true)) };
+    let ledger = LedgerIdentity { id: deleted.ledger, creation: record.writer };
     let is_same = match in_time(store.verify(ledger)).await {
         Ok(()) => Ok(true),
         Err(Refusal::OtherWriter) => Ok(false),

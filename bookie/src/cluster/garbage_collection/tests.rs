@@ -2,20 +2,29 @@
 
 use std::sync::Arc;
 
-use inkfast_catalog::{Cookie, Key};
+use futures::FutureExt;
+use inkfast_catalog::{Cookie, Key, Registration};
 use inkfast_disk::{Disk, Executor, MemoryDisk};
-use inkfast_metastore::{MemoryMetastore, Metastore, Transaction};
+use inkfast_metastore::state::RECENT_BYTES_MAX;
+use inkfast_metastore::{MemoryMetastore, Metastore, Transaction, VALUE_BYTES_MAX};
+use inkfast_protocol::admission::Admission;
 use inkfast_protocol::gate::AddSource;
-use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerMetadata, Replication, WriterId};
-use tokio::time::sleep;
+use inkfast_protocol::{
+    Entry, EntryHeader, EntryId, LedgerMetadata, LedgerState, Replication, WriterId,
+};
+use tokio::task::unconstrained;
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::*;
 use crate::cluster::mirror;
 use crate::directories::ownership::Directory;
-use crate::journal;
 use crate::memory_budget::DEFAULT_BYTES;
+use crate::service::writers::Session;
 use crate::store::{AddRequest, no_ledger_ids};
+use crate::{index, journal};
+
+mod expiry;
 
 const BOOKIE: BookieId = BookieId(Uuid::from_u128(1));
 const OTHER_BOOKIE: BookieId = BookieId(Uuid::from_u128(3));
@@ -28,15 +37,19 @@ struct World {
     catalog: Catalog,
     history: HistoryCheck,
     directories: LedgerDirectories,
+    writers: Writers,
 }
 
 impl World {
     async fn new() -> Self {
+        Self::on(Executor::Inline).await
+    }
+
+    async fn on(executor: Executor) -> Self {
         let memory_disk = MemoryDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(memory_disk.clone());
         journal::create(&*disk, Uuid::from_u128(9)).unwrap();
         let usable = vec![(Directory { path: "d".into(), disk }, Uuid::from_u128(9))];
-        let executor = Executor::Inline;
         let opened =
             LedgerDirectories::open(usable, vec![], None, DEFAULT_BYTES, executor, no_ledger_ids());
         let directories = opened.await.unwrap().directories;
@@ -44,7 +57,28 @@ impl World {
         let catalog = Catalog::new(metastore.clone());
         catalog.add_cookie(BOOKIE, &Cookie::default()).await.unwrap();
         let history = HistoryCheck::load(metastore.clone(), Vec::new(), executor).await;
-        Self { disk: memory_disk, metastore, catalog, history, directories }
+        let writers = Writers::new(catalog.clone(), Admission::default());
+        Self { disk: memory_disk, metastore, catalog, history, directories, writers }
+    }
+
+    /// Registers a bookie of a release.
+    async fn register(&self, bookie: BookieId, release: &str) {
+        let registration = Registration {
+            addresses: vec![bookie.to_string()],
+            release: Some(release.to_owned()),
+            ..Registration::default()
+        };
+        self.put(Key::Registration(bookie), prost::Message::encode_to_vec(&registration)).await;
+    }
+
+    async fn put(&self, key: Key, value: Vec<u8>) {
+        self.metastore.commit(Transaction::new().put(key, value)).await.unwrap();
+    }
+
+    /// Opens a session of a ledger's writer.
+    async fn connect(&self, ledger: LedgerId) -> Result<Session, Refusal> {
+        let admitted = self.writers.admit(ledger, Some(&self.history)).await?;
+        Ok(self.writers.connect(admitted, EntryId::FIRST))
     }
 
     fn start_collector(&self) {
@@ -53,7 +87,7 @@ impl World {
             catalog: self.catalog.clone(),
             history: self.history.clone(),
             directories: self.directories.clone(),
-            writers: Writers::default(),
+            writers: self.writers.clone(),
             claims: Claims::default(),
         };
         tokio::spawn(run(bookie, mpsc::channel(1).1));
@@ -89,7 +123,7 @@ impl World {
     }
 
     async fn has_record(&self, ledger: LedgerId) -> bool {
-        !self.catalog.deletions_among(&[ledger]).await.unwrap().is_empty()
+        self.metastore.get(&Key::Deleted(ledger).to_string()).await.unwrap().is_some()
     }
 }
 
@@ -137,55 +171,97 @@ async fn a_deletion_waits_for_a_slow_mirror_but_not_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_own_ledgers_without_entries_get_tombstones_also_after_an_outage() {
+async fn only_own_ledgers_without_entries_get_tombstones() {
     let world = World::new().await;
-    let missed = world.create(BOOKIE).await;
-    let watched = world.create(BOOKIE).await;
+    let own = world.create(BOOKIE).await;
     let foreign = world.create(OTHER_BOOKIE).await;
-    world.catalog.delete(missed).await.unwrap();
+    world.start_mirror();
+    world.start_collector();
+    sleep(MINUTE).await;
+    world.catalog.delete(own).await.unwrap();
     world.catalog.delete(foreign).await.unwrap();
-    world.start_mirror();
-    world.start_collector();
-    sleep(MINUTE).await;
-    assert!(world.has_tombstone(missed).await);
-    assert!(!world.has_tombstone(watched).await && !world.has_tombstone(foreign).await);
-
-    world.catalog.delete(watched).await.unwrap();
     sleep(2 * DELAY).await;
-    assert!(world.has_tombstone(watched).await);
+    assert!(world.has_tombstone(own).await && !world.has_tombstone(foreign).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missed_deletion_keeps_its_record_while_the_mirror_is_unreadable() {
+async fn the_writers_of_empty_ledgers_are_refused_after_missed_deletions() {
     let world = World::new().await;
-    let missed = world.create(BOOKIE).await;
-    world.catalog.delete(missed).await.unwrap();
+    let connected = world.create(BOOKIE).await;
+    let live = world.create(BOOKIE).await;
+    let idle = world.create(BOOKIE).await;
+    let _session = world.connect(connected).await.unwrap();
     world.start_mirror();
-    sleep(MINUTE).await;
-    world.disk.fail_reads(".mirror", true);
     world.start_collector();
-    sleep(2 * COMPARISON_INTERVAL).await;
-    assert!(world.has_record(missed).await && !world.has_tombstone(missed).await);
-
-    world.disk.fail_reads(".mirror", false);
     sleep(MINUTE).await;
-    assert!(world.has_tombstone(missed).await);
+
+    // The collector does not run before the metastore has dropped the deletions from its recent changes.
+    let flood = async {
+        world.catalog.delete(connected).await.unwrap();
+        world.catalog.delete(idle).await.unwrap();
+        for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
+            let write = Transaction::new().put("other", vec![0; VALUE_BYTES_MAX]);
+            world.metastore.commit(write).await.unwrap();
+        }
+    };
+    unconstrained(flood).now_or_never().unwrap();
+    sleep(MINUTE).await;
+
+    assert!(world.has_tombstone(connected).await && !world.has_tombstone(idle).await);
+    assert_eq!(world.connect(idle).await.err(), Some(Refusal::Fenced));
+    assert!(world.connect(live).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_stays_until_a_second_comparison_has_collected_late_entries() {
+async fn a_writer_is_refused_although_its_tombstone_cannot_be_written() {
     let world = World::new().await;
-    let ledger = world.create(OTHER_BOOKIE).await;
+    let ledger = world.create(BOOKIE).await;
+    world.start_mirror();
+    world.start_collector();
+    sleep(MINUTE).await;
+    world.directories.store(0).fail("a test".to_owned());
     world.catalog.delete(ledger).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(world.connect(ledger).await.err(), Some(Refusal::Fenced));
+}
+
+async fn wait_until(what: &str, is_done: impl AsyncFn() -> bool) {
+    let done = async {
+        while !is_done().await {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(MINUTE, done).await.expect(what);
+}
+
+/// Here the index hangs. A full disk holds a checkpoint up in the same way.
+#[tokio::test]
+async fn rounds_wait_neither_for_an_erasure_nor_for_any_other_checkpoint() {
+    let world = World::on(Executor::Threads).await;
+    let moved = world.create(OTHER_BOOKIE).await;
+    let mut known = world.catalog.ledger(moved).await.unwrap();
+    let state = LedgerState::Closed { last: Some(EntryId::FIRST), length: 0 };
+    let closed = LedgerMetadata { state, ..known.value.clone() };
+    let version = known.version;
+    world.catalog.replace_and_mark(&mut known, version, closed, &BTreeSet::new()).await.unwrap();
+    // A record that is newer than the ledger says that its bookie has verified the replica.
+    world.put(Key::Replica(OTHER_BOOKIE, moved), Vec::new()).await;
+    world.store_entry(moved, WRITER).await;
+    let deleted = world.create(BOOKIE).await;
+    world.store_entry(deleted, WRITER).await;
+
+    let store = world.directories.store(0);
+    let hanging = world.disk.hang_syncs(index::FILE);
     world.start_mirror();
     world.start_collector();
-    sleep(LATE_MAX).await;
-    assert!(world.has_record(ledger).await);
+    wait_until("the erasure begins", async || store.status(moved).await.unwrap().last.is_none())
+        .await;
+    world.catalog.delete(deleted).await.unwrap();
+    wait_until("the ledger is collected", async || world.has_tombstone(deleted).await).await;
 
-    world.store_entry(ledger, WRITER).await;
-    sleep(COMPARISON_INTERVAL).await;
-    assert!(world.has_tombstone(ledger).await);
-    assert!(!world.has_record(ledger).await);
+    drop(hanging);
+    store.checkpoint().await.unwrap();
+    assert_eq!(store.indexed_ledgers(None).await.unwrap().0, [(moved, false)]);
 }
 
 #[tokio::test(start_paused = true)]

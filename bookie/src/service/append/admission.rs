@@ -84,7 +84,7 @@ impl Admissions {
         let history = self.history.clone();
         let find_store = async move {
             // The ledger's era must belong to the history of the catalog that this bookie follows.
-            if let Some(history) = history {
+            if let Some(history) = &history {
                 history.admit(era).await?;
             }
             let is_known = async {
@@ -98,8 +98,8 @@ impl Admissions {
                 writers.admit_repair(ledger)?;
                 return Ok(Destination::of_recovery(store, ledger).await);
             }
-            writers.admit(ledger).await?;
-            Ok(Destination::new(store))
+            let admitted = writers.admit(ledger, history.as_ref()).await?;
+            Ok(Destination::new(store, Some(admitted)))
         };
 
         let mut deciding = async move { (number, find_store.await) }.boxed();

@@ -12,7 +12,7 @@ use prost::Message;
 
 use crate::directories::LedgerStore;
 use crate::service::bad_request;
-use crate::service::writers::{Session, Writers};
+use crate::service::writers::{Admitted, Session, Writers};
 use crate::store::AddRequest;
 
 /// More bytes than the names in a label can have.
@@ -22,27 +22,29 @@ const LABEL_BYTES_MAX: usize = 2048;
 pub(super) struct Destination {
     store: LedgerStore,
     unconfirmed: Range<EntryId>,
+    /// None for a recovery.
+    writer: Option<Admitted>,
 }
 
 impl Destination {
-    pub(super) const fn new(store: LedgerStore) -> Self {
-        Self { store, unconfirmed: EntryId::FIRST..EntryId::FIRST }
+    pub(super) const fn new(store: LedgerStore, writer: Option<Admitted>) -> Self {
+        Self { store, unconfirmed: EntryId::FIRST..EntryId::FIRST, writer }
     }
 
     /// Returns the destination of a recovery. On a nearly full disk it notes the ledger's unconfirmed entries, whose
     /// write-back does not count against the free space.
     pub(super) async fn of_recovery(store: LedgerStore, ledger: LedgerId) -> Self {
         if !store.is_low_on_space() {
-            return Self::new(store);
+            return Self::new(store, None);
         }
         match store.status(ledger).await {
             Ok(status) => {
                 let first = EntryId::after(status.last_add_confirmed);
                 let end = EntryId::after(status.last);
-                Self { store, unconfirmed: first..end }
+                Self { store, unconfirmed: first..end, writer: None }
             }
             // Without the status, the recovery still runs, but all of its entries count against the free space.
-            Err(_) => Self::new(store),
+            Err(_) => Self::new(store, None),
         }
     }
 }
@@ -118,11 +120,13 @@ impl AddSession {
     /// Lets the session add to a store. Returns the store's number.
     pub(super) fn accept(
         &mut self,
-        Destination { store, unconfirmed }: Destination,
+        Destination { store, unconfirmed, writer }: Destination,
         writers: &Writers,
     ) -> usize {
         self.unconfirmed = unconfirmed;
-        self._writer = self.resumes_at.map(|resumes_at| writers.connect(self.ledger, resumes_at));
+        if let Some((admitted, resumes_at)) = writer.zip(self.resumes_at) {
+            self._writer = Some(writers.connect(admitted, resumes_at));
+        }
         self.store.insert(store).number()
     }
 

@@ -77,6 +77,8 @@ pub(crate) struct StoreIndex {
     running: JoinSet<Result<Checkpointed, IndexError>>,
     /// When journal files were verified, in Unix milliseconds; for the next checkpoint.
     verified: BTreeMap<JournalFileNumber, u64>,
+    /// The ledgers whose tombstones the next checkpoint removes.
+    forgotten: BTreeSet<LedgerId>,
 }
 
 impl StoreIndex {
@@ -95,6 +97,7 @@ impl StoreIndex {
             file_entries: 0,
             running: JoinSet::new(),
             verified: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
         }
     }
 
@@ -183,6 +186,11 @@ impl StoreIndex {
         self.verified.insert(file, at_ms);
     }
 
+    /// Lets the next checkpoint remove the tombstones of some ledgers.
+    pub(crate) fn forget(&mut self, ledgers: Vec<LedgerId>) {
+        self.forgotten.extend(ledgers);
+    }
+
     /// Returns the last journal file before another one, and where it ends.
     pub(crate) fn file_before(&self, other: JournalFileNumber) -> Option<(JournalFileNumber, u32)> {
         self.journal.journal_files.range(..other).next_back().map(|(number, end)| (*number, *end))
@@ -252,6 +260,7 @@ impl StoreIndex {
             ledgers: BTreeMap::new(),
             entries: BTreeMap::new(),
             emptied: BTreeSet::new(),
+            forgotten: mem::take(&mut self.forgotten),
         };
 
         for (id, update) in updates {

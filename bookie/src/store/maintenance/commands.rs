@@ -42,6 +42,11 @@ pub(crate) enum MaintenanceCommand {
     Checkpoint {
         done: oneshot::Sender<()>,
     },
+    /// Removes the tombstones of these ledgers from the index, in a checkpoint.
+    ForgetTombstones {
+        ledgers: Vec<LedgerId>,
+        done: oneshot::Sender<()>,
+    },
     EndJournalFile {
         done: oneshot::Sender<()>,
     },
@@ -50,6 +55,10 @@ pub(crate) enum MaintenanceCommand {
     AreLive {
         ledgers: Vec<LedgerId>,
         reply: oneshot::Sender<(Vec<Option<bool>>, Index)>,
+    },
+    /// Asks for the live ledgers in memory, each with whether it has entries.
+    LiveInMemory {
+        reply: oneshot::Sender<Vec<(LedgerId, bool)>>,
     },
     Verified {
         file: JournalFileNumber,
@@ -105,12 +114,21 @@ impl Maintenance {
                 }
             }
             MaintenanceCommand::Checkpoint { done } => self.waiting_for_next.push(done),
+            MaintenanceCommand::ForgetTombstones { ledgers: ids, done } => {
+                // A ledger that is in memory keeps its tombstone there until it is evicted. If compaction copies the
+                // tombstone meanwhile, its row returns, and is forgotten again later.
+                index.forget(ids);
+                self.waiting_for_next.push(done);
+            }
             MaintenanceCommand::EndJournalFile { done } => {
                 journal.push(Append::end_file(PendingWrite::Barrier(done)));
             }
             MaintenanceCommand::AreLive { ledgers: ids, reply } => {
                 let live = ids.into_iter().map(|id| ledgers.lock().get(id).map(Ledger::is_live));
                 let _ = reply.send((live.collect(), index.handle()));
+            }
+            MaintenanceCommand::LiveInMemory { reply } => {
+                let _ = reply.send(ledgers.lock().live());
             }
             MaintenanceCommand::Verified { file, at_ms } => index.on_verified(file, at_ms),
         }

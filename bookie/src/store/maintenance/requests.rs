@@ -71,6 +71,30 @@ impl Store {
         Ok((live.map(|(id, stored)| (id, stored.last.is_some())).collect(), next_after))
     }
 
+    /// Returns the live ledgers in memory, each with whether it has entries. The index has all other live ledgers.
+    pub(crate) async fn live_in_memory(&self) -> Result<Vec<(LedgerId, bool)>, Refusal> {
+        self.maintain(|reply| MaintenanceCommand::LiveInMemory { reply }).await
+    }
+
+    /// Like [`indexed_ledgers`](Self::indexed_ledgers), for the deleted ledgers.
+    pub(crate) async fn indexed_tombstones(
+        &self,
+        after: Option<LedgerId>,
+    ) -> Result<(Vec<LedgerId>, Option<LedgerId>), Refusal> {
+        let find = move |index: &Index| index.ledgers(after, LEDGERS_PER_TURN);
+        let page = self.query(self.index()?, find).await?;
+        let next_after = page.last().map(|(id, _)| *id);
+        let deleted = page.into_iter().filter(|(_, stored)| stored.deleted);
+        Ok((deleted.map(|(id, _)| id).collect(), next_after))
+    }
+
+    /// Removes the tombstones of some ledgers, so that the store no longer knows them. Leaves live ledgers alone.
+    ///
+    /// The journal keeps their records until it drops their files, and a rebuild of the index finds what is left of them.
+    pub(crate) async fn forget_tombstones(&self, ledgers: Vec<LedgerId>) -> Result<(), Refusal> {
+        self.maintain(|done| MaintenanceCommand::ForgetTombstones { ledgers, done }).await
+    }
+
     /// Fences ledgers whose entries are to be removed. Leaves out those that were deleted, and so have no entries.
     pub(crate) async fn fence_for_removal(
         &self,
@@ -113,6 +137,12 @@ impl Store {
     /// Makes a checkpoint of everything that is durable now, after which dead journal files are dropped.
     pub(crate) async fn checkpoint(&self) -> Result<(), Refusal> {
         self.maintain(|done| MaintenanceCommand::Checkpoint { done }).await
+    }
+
+    /// Asks for a checkpoint, and does not wait for it. Returns false if too many commands wait.
+    pub(crate) fn request_checkpoint(&self) -> bool {
+        let (done, _) = oneshot::channel();
+        self.commands.try_send(Command::Maintain(MaintenanceCommand::Checkpoint { done })).is_ok()
     }
 
     /// Copies entries to the end of the journal, at most

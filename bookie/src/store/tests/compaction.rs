@@ -304,6 +304,25 @@ async fn while_writers_are_refused_a_small_deletion_frees_space_and_compaction_e
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_forgotten_tombstone_frees_its_journal_file_and_a_live_ledger_is_not_forgotten() {
+    let world = World::new().await;
+    world.add(&writer(1), &entry(7, 0, "deleted")).await.unwrap();
+    world.store.delete(ledger(7)).await.unwrap();
+    let [with_tombstone] = &world.journal_file_names()[..] else { panic!("not one file") };
+    world.store.leave_journal_file().await.unwrap();
+    world.add(&writer(2), &entry(8, 0, "kept")).await.unwrap();
+    assert!(world.journal_file_names().contains(with_tombstone));
+
+    world.store.forget_tombstones(vec![ledger(7), ledger(8)]).await.unwrap();
+    world.add(&writer(2), &entry(8, 1, "kept")).await.unwrap();
+    let world = world.crash().await;
+    assert_eq!(world.store.indexed_tombstones(None).await, Ok((Vec::new(), Some(ledger(8)))));
+    assert!(!world.journal_file_names().contains(with_tombstone));
+    assert_eq!(world.read(7, 0).await, Err(Refusal::Absent));
+    assert_eq!(world.read(8, 0).await, Ok(entry(8, 0, "kept")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn removed_entries_free_their_journal_files_and_are_unknown() {
     let world = World::new().await;
     let payload = "x".repeat(2000);

@@ -12,6 +12,7 @@ use super::logs::LogChange;
 use super::{Change, Objection, not_allowed, value};
 use crate::Key;
 use crate::access::{Right, Subject};
+use crate::deleted_ids::{DeletedIds, block_of};
 
 /// The keys that the changes of ledgers write.
 #[derive(Default)]
@@ -187,7 +188,7 @@ fn check(
 /// If only an admin may create this ledger, returns the forbidden action for the error message.
 fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'static str>, Objection> {
     // Bookies may still have the entries, which the caller could then read.
-    if change.entry(&Key::Deleted(new.ledger))?.is_some() {
+    if was_deleted(change, new.ledger)? {
         return Ok(Some("create a deleted ledger again"));
     }
     // The same holds for a ledger that a restore has lost.
@@ -208,6 +209,16 @@ fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'stati
         return Ok(Some("create a segment without its log"));
     }
     Ok(None)
+}
+
+/// Returns whether a ledger has a deletion record, or is among the deleted ids.
+fn was_deleted(change: &Change<'_>, ledger: LedgerId) -> Result<bool, Objection> {
+    let first = block_of(ledger);
+    let mut deleted_ids = DeletedIds::default();
+    if let Some(block) = change.stored(&Key::DeletedIds(first))? {
+        deleted_ids.add_block(first, &block);
+    }
+    Ok(deleted_ids.contains(ledger) || change.entry(&Key::Deleted(ledger))?.is_some())
 }
 
 /// Returns whether a ledger may get this state.

@@ -30,6 +30,7 @@ mod messages;
 mod metastore;
 mod search;
 mod situation;
+mod tombstones;
 #[expect(dead_code, reason = "a search picks no step at random")]
 #[path = "../schedules/world.rs"]
 mod world;

@@ -21,7 +21,7 @@ impl Plan {
     /// Returns the highest ledger id that the plan or a bookie knows.
     pub(in crate::metastore_recovery) fn highest_ledger(&self) -> u64 {
         let ids = self.ledgers.keys().chain(self.stored.keys());
-        ids.max().copied().map_or(0, LedgerId::get)
+        ids.max().copied().max(self.deleted_ids.last()).map_or(0, LedgerId::get)
     }
 
     /// Returns whether the recovery is not a dry run, and risks no loss that the operator has not accepted.

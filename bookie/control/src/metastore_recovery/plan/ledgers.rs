@@ -317,8 +317,10 @@ impl Plan {
         self.has_tombstone(ledger) && !is_kept
     }
 
+    /// Returns whether any bookie has a tombstone of a ledger, or may have forgotten one.
     fn has_tombstone(&self, ledger: LedgerId) -> bool {
-        self.holdings(ledger).values().any(|holding| holding.deleted)
+        self.deleted_ids.contains(ledger)
+            || self.holdings(ledger).values().any(|holding| holding.deleted)
     }
 
     /// Returns whether there was an earlier restore, and the ledger is older.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use inkfast::Bytes;
+use inkfast_catalog::deleted_ids::{DeletedIds, is_unambiguous};
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{CatalogGuard, Cookie, Key, Kind, Registration, restored};
@@ -35,6 +36,8 @@ pub(super) struct Cluster {
     pub(super) records: Vec<Record>,
     /// The ledgers that an admin has deleted, and that no later writer has found in its log.
     pub(super) deleted: BTreeSet<WriterId>,
+    /// Whether hours pass before each mirror, so that deletion records are folded, and tombstones forgotten.
+    pub(super) forgets: bool,
 }
 
 #[derive(Clone)]
@@ -77,6 +80,7 @@ impl Cluster {
             bookies,
             records,
             deleted,
+            forgets: false,
         };
         cluster.begin_era();
         cluster
@@ -106,11 +110,37 @@ impl Cluster {
 
     /// Lets the running bookies catch up with the catalog.
     pub(super) fn mirror(&mut self) {
+        if self.forgets {
+            self.fold_and_forget();
+        }
         let mirror = Rc::new(self.catalog.clone());
         self.bookies
             .iter_mut()
             .filter(|it| it.is_running)
             .for_each(|it| it.mirror = Some(Rc::clone(&mirror)));
+    }
+
+    /// Folds the deletion records, and lets the running bookies forget the tombstones that the deleted ids replace.
+    fn fold_and_forget(&mut self) {
+        let first_since_restore = self.catalog.first_ledger_since_restore();
+        let mut ids = DeletedIds::of(&self.catalog);
+        self.catalog.keys.retain(|key, _| match Key::parse(key) {
+            Some(Key::Deleted(ledger)) if is_unambiguous(ledger, first_since_restore) => {
+                ids.insert(ledger);
+                false
+            }
+            _ => true,
+        });
+        ids.write(&mut self.catalog);
+
+        for bookie in self.bookies.iter_mut().filter(|it| it.is_running) {
+            let highest = bookie.replicas.keys().next_back().copied();
+            bookie.replicas.retain(|&ledger, replica| {
+                let is_replaced =
+                    ids.contains(ledger) && is_unambiguous(ledger, first_since_restore);
+                !(replica.deleted && is_replaced && Some(ledger) < highest)
+            });
+        }
     }
 
     pub(super) fn start(&mut self, index: usize) {

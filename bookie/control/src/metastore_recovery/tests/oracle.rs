@@ -1,5 +1,7 @@
 //! Judges a recovery by the records that were confirmed.
 
+use std::collections::BTreeSet;
+
 use inkfast_catalog::Key;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::log::LogMetadata;
@@ -85,6 +87,44 @@ pub(super) fn judge(case: &Case, story: &Story, source: Source) -> Result<Verdic
         may_overlook_records: !has_survivor && (is_refused || !is_warned),
     };
     judged.check()
+}
+
+/// Judges the `slow` story of a case, whose bookies have forgotten their tombstones. No deleted ledger may return that
+/// stays deleted in the `quick` story, and no bookie may count as complete that the tombstones show to be incomplete.
+pub(super) fn judge_forgetting(
+    case: &Case,
+    quick: &Story,
+    slow: &Story,
+    source: Source,
+) -> Result<(), String> {
+    judge(case, slow, source)?;
+    // A restore from the backup has brought deleted ledgers back. Only its tombstone shows that an unsure bookie has no
+    // entries of such a ledger, which the recovery otherwise keeps.
+    let are_all_sure = case.fates.iter().all(|it| matches!(it, Fate::Up | Fate::New | Fate::Stale));
+    let may_keep_empty_ledgers = case.past.is_restored() && !are_all_sure;
+    let recover = |story: &Story| {
+        let Outcome { prepared, .. } = story.cluster.recover(&story.request(case, source, true))?;
+        let risks_loss = prepared.plan.report().risks_loss();
+        let catalog = new_metastore(prepared.first_number, |rows| prepared.plan.write(rows));
+        let mut returned = BTreeSet::new();
+        for record in &story.cluster.records {
+            let is_listed =
+                ledger(&catalog, record.ledger).is_some_and(|it| it.writer == record.writer);
+            let is_stored = story.cluster.bookies.iter().any(|bookie| bookie.has(record));
+            let counts = is_stored || !may_keep_empty_ledgers;
+            if is_listed && counts && story.cluster.deleted.contains(&record.writer) {
+                returned.insert(record.writer);
+            }
+        }
+        Some((returned, risks_loss))
+    };
+    let Some(((with_tombstones, was_risky), (without, is_risky))) =
+        recover(quick).zip(recover(slow))
+    else {
+        return Ok(());
+    };
+    require(without.is_subset(&with_tombstones), "a deleted ledger is back")?;
+    require(is_risky || !was_risky, "a possible loss is overlooked")
 }
 
 fn require(condition: bool, why: &str) -> Result<(), String> {

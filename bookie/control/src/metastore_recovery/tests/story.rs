@@ -187,7 +187,16 @@ impl Past {
 
 impl Case {
     pub(super) fn play(&self) -> Story {
-        let mut cluster = Cluster::new(self.fates.len(), self.replication, self.turn);
+        self.play_on(Cluster::new(self.fates.len(), self.replication, self.turn))
+    }
+
+    /// Plays the case so slowly that the bookies forget their tombstones.
+    pub(super) fn play_slowly(&self) -> Story {
+        let cluster = Cluster::new(self.fates.len(), self.replication, self.turn);
+        self.play_on(Cluster { forgets: true, ..cluster })
+    }
+
+    fn play_on(&self, mut cluster: Cluster) -> Story {
         self.until_the_backup(&mut cluster);
         let at_backup = cluster.clone();
         self.until_the_loss(&mut cluster);
@@ -318,8 +327,10 @@ impl Case {
         }
         self.those(|it| it == Fate::IdleInTheBackup).into_iter().for_each(|it| cluster.stop(it));
         cluster.delete("brief", true);
-        // The deletion records go away, as they do once all bookies that are not decommissioned have processed them.
-        cluster.catalog.keys.retain(|key, _| !matches!(Key::parse(key), Some(Key::Deleted(_))));
+        // In 0.1.8, the deletion records go away once all bookies that are not decommissioned have processed them.
+        if !cluster.forgets {
+            cluster.catalog.keys.retain(|key, _| !matches!(Key::parse(key), Some(Key::Deleted(_))));
+        }
         cluster.mirror();
     }
 

@@ -9,6 +9,7 @@ use super::fixture::{Cluster, closed, id};
 use super::operations::Step;
 use super::*;
 use crate::ledgers::{with_new_ledger, without_ledger};
+use crate::proto::DeletedBlock;
 use crate::retention::LogRetention;
 use crate::store::at;
 use crate::test_ledger;
@@ -171,6 +172,16 @@ async fn a_new_ledger_takes_nothing_from_another() {
             .into();
         Request { keys: keys.clone(), transaction }.assert_forged();
     }
+}
+
+#[tokio::test]
+async fn a_ledger_is_not_created_again_after_its_deletion_record_was_folded() {
+    let mut keys = Cluster::new("app").await.keys().await;
+    let only_ledger_9 = DeletedBlock { runs: vec![9, 1] };
+    keys.set(Key::DeletedIds(id(0)), only_ledger_9.encode_to_vec());
+    let request = |transaction| Request { keys: keys.clone(), transaction };
+    assert_eq!(request(new_log("mine", 10)).judge(Role::Client), Verdict::Allowed);
+    request(new_log("mine", 9)).assert_forged();
 }
 
 #[tokio::test]

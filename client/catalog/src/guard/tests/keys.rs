@@ -50,6 +50,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
             let who = [NOBODY, NOBODY, BOOKIES, NOBODY];
             (Key::Deleted(id(1)), stored(Key::Deleted(id(1))), ALL, who)
         }
+        Kind::DeletedIds => (Key::DeletedIds(id(0)), empty, ALL, unleased(BOOKIES)),
         // A new log would adopt the ledgers.
         Kind::Log => {
             let key = Key::Log(log);

@@ -1,0 +1,145 @@
+//! Removes what deletions leave behind: their records in the metastore, and their tombstones on this bookie.
+//!
+//! Suppose that ledger 7 is deleted at 9:20, and all bookies pass here on the hour. At 11:00, one of them
+//! [folds](inkfast_catalog::deleted_ids) the record into the deleted ids. By 12:00, each bookie has found 7 among these
+//! ids, and forgotten its tombstone. The ids then do what the tombstone did:
+//! * The old writer is refused, because it needs the [consent](inkfast_protocol::admission) of the metastore.
+//! * Entries that come back, from a late repair or a rebuild of the index, are collected by the next comparison.
+//! * A recovery of the metastore finds the deletion in the bookie's mirror.
+
+use std::time::Duration;
+
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::deleted_ids::is_unambiguous;
+use inkfast_metastore::Version;
+use inkfast_protocol::LedgerId;
+use tokio::time::{sleep, timeout};
+
+use super::CollectedBookie;
+use crate::cluster::moved_replicas::Failure;
+use crate::cluster::store_timeout::in_time;
+use crate::directories::numbers::{FORGOTTEN_AT, FORGOTTEN_BELOW};
+use crate::directories::open_directory::OpenDirectory;
+
+/// The time between two passes, and the least age of a record that is folded. Until then, the record tells the bookies
+/// of the ledger whose entries to delete, and stops a creation that arrives late.
+pub(super) const INTERVAL: Duration = Duration::from_secs(3600);
+/// About how many tombstones one checkpoint removes.
+const FORGOTTEN_MAX: usize = 20_000;
+/// How long a directory may take for that.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A tombstone, and what the bookie knows about its ledger, which is among the deleted ids.
+#[derive(Clone, Copy, Debug)]
+struct Tombstone {
+    ledger: LedgerId,
+    /// Whether the bookie's mirror has the ledger among its deleted ids too.
+    is_mirrored: bool,
+    /// Whether the store's index has a ledger with a higher id.
+    has_successor: bool,
+}
+
+impl Tombstone {
+    /// Decides whether the deleted ids can replace the tombstone.
+    ///
+    /// They cannot for a ledger from before a restore, which that restore may have brought back. The highest ledger
+    /// stays, so that a recovery of the metastore finds it, whichever mirror that uses, and issues no id again.
+    fn is_replaceable(self, first_since_restore: Option<LedgerId>) -> bool {
+        self.is_mirrored && self.has_successor && is_unambiguous(self.ledger, first_since_restore)
+    }
+}
+
+/// Makes a pass every hour, for as long as the bookie runs.
+pub(super) async fn run(bookie: CollectedBookie) {
+    loop {
+        let history = bookie.catalog.history().await;
+        sleep(INTERVAL).await;
+        // If the metastore was unavailable an hour ago, the records wait for the next pass.
+        if let Ok(history) = history
+            && let Err(error) = fold_records(&bookie, Version::new(history.revision)).await
+        {
+            tracing::warn!(%error, "cannot fold deletion records, retrying in an hour");
+        }
+        for directory in bookie.directories.open_directories() {
+            if let Err(error) = forget_tombstones(&bookie, directory).await {
+                let dir = directory.path().display();
+                tracing::warn!(%dir, %error, "cannot remove tombstones, retrying in an hour");
+            }
+        }
+    }
+}
+
+/// Folds the deletion records up to a version, if this bookie has the lowest id of those that run.
+async fn fold_records(bookie: &CollectedBookie, upto: Version) -> Result<(), CatalogError> {
+    let running = bookie.catalog.registrations().await?;
+    let is_responsible = running.iter().map(|(id, _)| *id).min() == Some(bookie.id);
+    // A bookie of 0.1.8 neither reads nor mirrors the deleted ids, so the records stay during a rolling upgrade.
+    let has_one_release = running.iter().all(|(_, other)| other.release == running[0].1.release);
+    if is_responsible && has_one_release {
+        let records = bookie.catalog.fold_deletions(upto).await?;
+        if records > 0 {
+            tracing::info!(records, "folded deletion records");
+        }
+    }
+    Ok(())
+}
+
+/// Forgets the tombstones of a directory that the deleted ids can replace.
+async fn forget_tombstones(
+    bookie: &CollectedBookie,
+    directory: &OpenDirectory,
+) -> Result<(), Failure> {
+    let store = &directory.store;
+    let mut candidates = Vec::new();
+    let mut after = None;
+    loop {
+        let (tombstones, next_after) = in_time(store.indexed_tombstones(after)).await?;
+        // The candidates are from the earlier pages. An empty page is the end.
+        let highest = next_after.or(after);
+        if next_after.is_none() || candidates.len() >= FORGOTTEN_MAX {
+            let forgetting = forget(bookie, directory, &candidates, highest);
+            timeout(FORGET_TIMEOUT, forgetting).await??;
+            candidates.clear();
+        }
+        if next_after.is_none() {
+            return Ok(());
+        }
+        candidates.extend(bookie.catalog.deleted_ids_among(&tombstones).await?);
+        after = next_after;
+    }
+}
+
+/// Forgets what it may of some tombstones whose ledgers are among the deleted ids. Each comes with the version of these
+/// ids. `highest` is the highest ledger that is known to be in the index.
+async fn forget(
+    bookie: &CollectedBookie,
+    directory: &OpenDirectory,
+    candidates: &[(LedgerId, Version)],
+    highest: Option<LedgerId>,
+) -> Result<(), Failure> {
+    if candidates.is_empty() {
+        return Ok(());
+    }
+    let history = bookie.history.verify().await?;
+    let first_since_restore = LedgerId::new(history.point().first_ledger);
+
+    let mut ledgers = Vec::new();
+    let mut revision = 0;
+    for &(ledger, version) in candidates {
+        let is_mirrored = bookie.directories.has_mirrored(version.get());
+        let tombstone = Tombstone { ledger, is_mirrored, has_successor: Some(ledger) < highest };
+        if tombstone.is_replaceable(first_since_restore) && bookie.writers.forget(ledger) {
+            ledgers.push(ledger);
+            revision = revision.max(version.get());
+        }
+    }
+    let Some(bound) = ledgers.iter().map(|ledger| ledger.get() + 1).max() else { return Ok(()) };
+
+    // The bounds must be durable before any tombstone is gone.
+    directory.on_disk(move |disk| FORGOTTEN_BELOW.raise(&*disk, bound)).await?;
+    directory.on_disk(move |disk| FORGOTTEN_AT.raise(&*disk, revision)).await?;
+    let tombstones = ledgers.len();
+    directory.store.forget_tombstones(ledgers).await?;
+    tracing::info!(tombstones, "removed tombstones");
+    Ok(())
+}
