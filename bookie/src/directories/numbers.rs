@@ -39,7 +39,7 @@ impl NumberFile {
     }
 
     /// Returns whether the file exists and has no valid number. Blocks.
-    pub(super) fn is_unreadable(self, disk: &dyn Disk) -> bool {
+    pub(crate) fn is_unreadable(self, disk: &dyn Disk) -> bool {
         self.read(disk) == 0 && disk.list().is_ok_and(|names| names.iter().any(|it| it == self.0))
     }
 

@@ -36,6 +36,23 @@ pub struct DeletedIds {
     runs: BTreeMap<u64, u64>,
 }
 
+/// Says which deletion records may be folded: those that existed when the bound was taken, if their ids had been issued.
+#[derive(Clone, Copy, Debug)]
+pub struct FoldBound {
+    revision: Version,
+    next_ledger: LedgerId,
+}
+
+impl FoldBound {
+    /// Decides whether a record may be folded.
+    ///
+    /// Suppose that the next id is 100, and a client creates and deletes a ledger with the made-up id 500. If that record
+    /// were folded, the ledger that later gets the id 500 would count as deleted. The record stops that creation instead.
+    fn covers(self, ledger: LedgerId, record_version: Version) -> bool {
+        record_version <= self.revision && ledger < self.next_ledger
+    }
+}
+
 /// Returns whether only one ledger can have had an id: the id was issued after the last restore, if there was one.
 pub fn is_unambiguous(ledger: LedgerId, first_since_restore: Option<LedgerId>) -> bool {
     first_since_restore.is_none_or(|first| ledger >= first)
@@ -174,12 +191,26 @@ impl Catalog {
         Ok(deleted)
     }
 
-    /// Folds the deletion records up to a version into the deleted ids. Returns how many.
-    pub async fn fold_deletions(&self, upto: Version) -> Result<usize, CatalogError> {
-        // The scan starts after the records that stay, which are those of ambiguous ids.
+    /// Returns the bound of the current deletion records, which uses up a ledger id. Returns none if there is no record to
+    /// fold, so that the first ledger of a new cluster has the id 0.
+    pub async fn fold_bound(&self) -> Result<Option<FoldBound>, CatalogError> {
+        let page = self.page(Kind::Deleted.prefix(), self.last_ambiguous_record().await?).await?;
+        if page.entries.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(FoldBound { revision: page.revision, next_ledger: self.next_ledger_id().await? }))
+    }
+
+    /// Returns the highest key that the record of an ambiguous id can have. These records are never folded.
+    async fn last_ambiguous_record(&self) -> Result<Option<Key>, CatalogError> {
         let first_since_restore = self.first_ledger_since_restore().await?;
         let last_ambiguous = first_since_restore.and_then(|first| first.get().checked_sub(1));
-        let mut after = last_ambiguous.and_then(LedgerId::new).map(Key::Deleted);
+        Ok(last_ambiguous.and_then(LedgerId::new).map(Key::Deleted))
+    }
+
+    /// Folds the deletion records within a bound into the deleted ids. Returns how many.
+    pub async fn fold_deletions(&self, bound: FoldBound) -> Result<usize, CatalogError> {
+        let mut after = self.last_ambiguous_record().await?;
         let mut folded_count = 0;
         loop {
             let page = self.page(Kind::Deleted.prefix(), after).await?;
@@ -188,9 +219,11 @@ impl Catalog {
 
             let mut due = Vec::new();
             for record in &page.entries {
+                let ledger = ledger_in(&record.key)?;
                 // A record that no bookie can decode proves nothing, and must not become a proof.
-                if record.version <= upto && LedgerMetadata::of(record).is_ok() {
-                    due.push((ledger_in(&record.key)?, record.version));
+                let is_valid = LedgerMetadata::of(record).is_ok();
+                if is_valid && bound.covers(ledger, record.version) {
+                    due.push((ledger, record.version));
                 }
             }
             for of_block in due.chunk_by(|(one, _), (next, _)| block_of(*one) == block_of(*next)) {

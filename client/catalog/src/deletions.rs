@@ -65,7 +65,7 @@ impl Catalog {
     }
 
     /// Returns which of some ledgers are certainly deleted: at one moment the record of the deletion was unchanged, and
-    /// the ledger had no metadata. Logs an error for a ledger that has both, since one of the two keys is wrong.
+    /// the ledger had no metadata. Logs a ledger that has both. Only a restore can list a deleted ledger again.
     pub async fn confirm_deletions(
         &self,
         deleted: &[DeletedLedger],
@@ -85,11 +85,15 @@ impl Catalog {
         let listed = Key::Ledger(ledger).to_string();
         let record = Key::Deleted(ledger).to_string();
         if self.store.get(&listed).await?.is_some() {
-            tracing::error!(
-                %ledger, record, listed,
-                "ledger is listed and has a deletion record: keeping its entries; delete the \
-                 ledger, or the wrong record"
-            );
+            if deleted.record.is_some() {
+                tracing::error!(
+                    %ledger, record, listed,
+                    "ledger is listed and has a deletion record: keeping its entries; delete the \
+                     ledger, or the wrong record"
+                );
+            } else {
+                tracing::warn!(%ledger, "ledger is listed and was deleted earlier: keeping its entries");
+            }
             return Ok(None);
         }
         if deleted.record.is_some()

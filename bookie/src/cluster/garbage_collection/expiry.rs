@@ -10,9 +10,10 @@
 use std::time::Duration;
 
 use inkfast_catalog::CatalogError;
-use inkfast_catalog::deleted_ids::is_unambiguous;
+use inkfast_catalog::deleted_ids::{FoldBound, is_unambiguous};
+use inkfast_catalog::roster::Roster;
 use inkfast_metastore::Version;
-use inkfast_protocol::LedgerId;
+use inkfast_protocol::{BookieId, LedgerId};
 use tokio::time::{sleep, timeout};
 
 use super::CollectedBookie;
@@ -52,11 +53,11 @@ impl Tombstone {
 /// Makes a pass every hour, for as long as the bookie runs.
 pub(super) async fn run(bookie: CollectedBookie) {
     loop {
-        let history = bookie.catalog.history().await;
+        let bound = take_bound(&bookie).await;
         sleep(INTERVAL).await;
         // If the metastore was unavailable an hour ago, the records wait for the next pass.
-        if let Ok(history) = history
-            && let Err(error) = fold_records(&bookie, Version::new(history.revision)).await
+        if let Ok(Some(bound)) = bound
+            && let Err(error) = fold_records(&bookie, bound).await
         {
             tracing::warn!(%error, "cannot fold deletion records, retrying in an hour");
         }
@@ -69,14 +70,34 @@ pub(super) async fn run(bookie: CollectedBookie) {
     }
 }
 
-/// Folds the deletion records up to a version, if this bookie has the lowest id of those that run.
-async fn fold_records(bookie: &CollectedBookie, upto: Version) -> Result<(), CatalogError> {
-    let running = bookie.catalog.registrations().await?;
-    let is_responsible = running.iter().map(|(id, _)| *id).min() == Some(bookie.id);
-    // A bookie of 0.1.8 neither reads nor mirrors the deleted ids, so the records stay during a rolling upgrade.
-    let has_one_release = running.iter().all(|(_, other)| other.release == running[0].1.release);
-    if is_responsible && has_one_release {
-        let records = bookie.catalog.fold_deletions(upto).await?;
+/// Returns whether a bookie is the one that folds the records, because no running bookie has a lower id.
+fn is_responsible(roster: &Roster, bookie: BookieId) -> bool {
+    roster.select(|entry| entry.is_running).all(|other| bookie <= other)
+}
+
+/// Decides whether all bookies mirror the deleted ids, including those that are down.
+///
+/// Suppose that a bookie of 0.1.8 is down while ledger 7 is deleted, folded and forgotten. It returns with its entries of
+/// 7, and mirrors everything except the deleted ids. A recovery from that mirror would lose all these ids, and list 7 again.
+fn do_all_mirror_deleted_ids(roster: &Roster) -> bool {
+    roster.bookies.values().all(|entry| {
+        entry.registration.release.as_ref().is_some_and(|release| !release.starts_with("0.1."))
+    })
+}
+
+/// Returns the bound of the records that this bookie folds in its next pass, if there are any.
+async fn take_bound(bookie: &CollectedBookie) -> Result<Option<FoldBound>, CatalogError> {
+    let roster = bookie.catalog.roster().await?;
+    if is_responsible(&roster, bookie.id) { bookie.catalog.fold_bound().await } else { Ok(None) }
+}
+
+/// Folds the deletion records within a bound, if this bookie is still responsible for that.
+async fn fold_records(bookie: &CollectedBookie, bound: FoldBound) -> Result<(), Failure> {
+    let roster = bookie.catalog.roster().await?;
+    if is_responsible(&roster, bookie.id) && do_all_mirror_deleted_ids(&roster) {
+        // A metastore that was rolled back may have issued an id twice, and only the record names the writer.
+        bookie.history.verify().await?;
+        let records = bookie.catalog.fold_deletions(bound).await?;
         if records > 0 {
             tracing::info!(records, "folded deletion records");
         }
@@ -133,7 +154,16 @@ async fn forget(
             revision = revision.max(version.get());
         }
     }
-    let Some(bound) = ledgers.iter().map(|ledger| ledger.get() + 1).max() else { return Ok(()) };
+    let Some(highest_forgotten) = ledgers.iter().max() else { return Ok(()) };
+    let mut bound = highest_forgotten.get() + 1;
+
+    // The lost value of a corrupt file may be higher than that of these ledgers, but not higher than the metastore's.
+    if directory.on_disk(|disk| FORGOTTEN_BELOW.is_unreadable(&*disk)).await {
+        bound = bookie.catalog.next_ledger_id().await?.get();
+    }
+    if directory.on_disk(|disk| FORGOTTEN_AT.is_unreadable(&*disk)).await {
+        revision = history.revision;
+    }
 
     // The bounds must be durable before any tombstone is gone.
     directory.on_disk(move |disk| FORGOTTEN_BELOW.raise(&*disk, bound)).await?;

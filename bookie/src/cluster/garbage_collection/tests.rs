@@ -40,6 +40,16 @@ struct World {
     writers: Writers,
 }
 
+/// Returns the encoded registration of a bookie of a release.
+fn registration(bookie: BookieId, release: &str) -> Vec<u8> {
+    let registration = Registration {
+        addresses: vec![bookie.to_string()],
+        release: Some(release.to_owned()),
+        ..Registration::default()
+    };
+    prost::Message::encode_to_vec(&registration)
+}
+
 impl World {
     async fn new() -> Self {
         Self::on(Executor::Inline).await
@@ -63,12 +73,13 @@ impl World {
 
     /// Registers a bookie of a release.
     async fn register(&self, bookie: BookieId, release: &str) {
-        let registration = Registration {
-            addresses: vec![bookie.to_string()],
-            release: Some(release.to_owned()),
-            ..Registration::default()
-        };
-        self.put(Key::Registration(bookie), prost::Message::encode_to_vec(&registration)).await;
+        self.put(Key::Registration(bookie), registration(bookie, release)).await;
+    }
+
+    /// Folds all current deletion records.
+    async fn fold_all(&self) {
+        let bound = self.catalog.fold_bound().await.unwrap().unwrap();
+        self.catalog.fold_deletions(bound).await.unwrap();
     }
 
     async fn put(&self, key: Key, value: Vec<u8>) {

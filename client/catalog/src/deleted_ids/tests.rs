@@ -6,8 +6,6 @@ use super::*;
 use crate::test_ledger::create_ledger;
 use crate::value::encode_number;
 
-const ALL: Version = Version::new(u64::MAX);
-
 fn id(number: u64) -> LedgerId {
     LedgerId::new(number).unwrap()
 }
@@ -21,6 +19,12 @@ async fn catalog(count: usize) -> (Arc<MemoryMetastore>, Catalog, Vec<LedgerId>)
         ledgers.push(create_ledger(&catalog).await.value.ledger);
     }
     (store, catalog, ledgers)
+}
+
+/// Folds the current records, and returns how many.
+async fn fold_all(catalog: &Catalog) -> usize {
+    let bound = catalog.fold_bound().await.unwrap().unwrap();
+    catalog.fold_deletions(bound).await.unwrap()
 }
 
 async fn folded(catalog: &Catalog, ledgers: &[LedgerId]) -> Vec<LedgerId> {
@@ -87,10 +91,10 @@ async fn old_records_are_folded_and_still_prove_the_deletion() {
     for ledger in old {
         catalog.delete(*ledger).await.unwrap();
     }
-    let upto = Version::new(catalog.history().await.unwrap().revision);
+    let bound = catalog.fold_bound().await.unwrap().unwrap();
     catalog.delete(*recent).await.unwrap();
 
-    assert_eq!(catalog.fold_deletions(upto).await.unwrap(), old.len());
+    assert_eq!(catalog.fold_deletions(bound).await.unwrap(), old.len());
     assert_eq!(store.scan(Scan::new(Kind::Deleted.prefix())).await.unwrap().entries.len(), 1);
     assert_eq!(folded(&catalog, &ledgers).await, old);
     let deleted = catalog.deletions_among(&[*live, old[0], *recent]).await.unwrap();
@@ -107,8 +111,22 @@ async fn a_wrong_record_is_not_folded() {
     let wrong = Transaction::new().put(Key::Deleted(listed), metadata.value);
     store.commit(wrong.put(Key::Deleted(undecodable), "?")).await.unwrap();
 
-    assert_eq!(catalog.fold_deletions(ALL).await.unwrap(), 1);
+    assert_eq!(fold_all(&catalog).await, 1);
     assert_eq!(folded(&catalog, &ledgers).await, [deleted]);
+}
+
+#[tokio::test]
+async fn the_record_of_an_id_that_was_never_issued_is_not_folded() {
+    let (_, catalog, ledgers) = catalog(1).await;
+    let issued = catalog.ledger(ledgers[0]).await.unwrap().value;
+    let made_up = LedgerMetadata { ledger: id(500), request: None, ..issued.clone() };
+    catalog.create(&made_up).await.unwrap();
+    catalog.delete(made_up.ledger).await.unwrap();
+    catalog.delete(issued.ledger).await.unwrap();
+
+    fold_all(&catalog).await;
+    assert_eq!(folded(&catalog, &[issued.ledger, made_up.ledger]).await, [issued.ledger]);
+    assert_eq!(catalog.create(&made_up).await.unwrap(), None);
 }
 
 #[tokio::test]
@@ -120,7 +138,7 @@ async fn the_records_of_ledgers_from_before_a_restore_stay() {
     let restore = Transaction::new().put(Key::FirstLedger, encode_number(ledgers[1].get()));
     store.commit(restore).await.unwrap();
 
-    catalog.fold_deletions(ALL).await.unwrap();
+    fold_all(&catalog).await;
     assert_eq!(folded(&catalog, &ledgers).await, ledgers[1..]);
     assert!(catalog.deletions_among(&ledgers[..1]).await.unwrap()[0].record.is_some());
 }

@@ -1,7 +1,6 @@
 //! The folding of deletion records, and the forgetting of tombstones.
 
 use inkfast_catalog::history::HistoryPoint;
-use inkfast_metastore::Version;
 
 use super::*;
 use crate::cluster::garbage_collection::expiry::INTERVAL;
@@ -12,6 +11,7 @@ impl World {
     async fn running() -> Self {
         let world = Self::new().await;
         world.catalog.add_cookie(OTHER_BOOKIE, &Cookie::default()).await.unwrap();
+        world.note_last_release(OTHER_BOOKIE, "0.2.0").await;
         world.register(BOOKIE, "0.2.0").await;
         world.start_collector();
         world
@@ -34,6 +34,11 @@ impl World {
 
     async fn indexed_tombstones(&self) -> Vec<LedgerId> {
         self.directories.store(0).indexed_tombstones(None).await.unwrap().0
+    }
+
+    /// Notes the release with which a bookie has last run.
+    async fn note_last_release(&self, bookie: BookieId, release: &str) {
+        self.put(Key::LastRegistration(bookie), registration(bookie, release)).await;
     }
 
     /// Notes a restore of the metastore, which is newer than all ledgers so far.
@@ -74,11 +79,62 @@ async fn records_stay_during_a_rolling_upgrade() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn records_stay_until_an_old_bookie_that_is_down_is_decommissioned() {
+    let world = World::running().await;
+    world.note_last_release(OTHER_BOOKIE, "0.1.8").await;
+    let ledger = world.deleted_ledger().await;
+    sleep(3 * INTERVAL).await;
+    assert!(world.has_record(ledger).await);
+
+    world.catalog.remove_bookie(OTHER_BOOKIE).await.unwrap();
+    sleep(INTERVAL).await;
+    assert!(!world.has_record(ledger).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_stay_in_a_metastore_that_was_rolled_back() {
+    let world = World::running().await;
+    let ledger = world.deleted_ledger().await;
+    world.put(Key::RolledBack, Vec::new()).await;
+    sleep(3 * INTERVAL).await;
+    assert!(world.has_record(ledger).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_cluster_keeps_the_id_0_for_its_first_ledger() {
+    let world = World::running().await;
+    sleep(3 * INTERVAL).await;
+    assert_eq!(world.create(BOOKIE).await.get(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrupt_bounds_are_not_replaced_by_lower_ones() {
+    let world = World::running().await;
+    world.start_mirror();
+    world.deleted_ledger().await;
+    sleep(MINUTE).await;
+    world.fold_all().await;
+
+    // The bookie has forgotten a newer ledger, whose record was folded later.
+    let lost_bound = world.create(BOOKIE).await.get() + 1;
+    let lost_revision = world.catalog.history().await.unwrap().revision;
+    FORGOTTEN_BELOW.raise(&world.disk, lost_bound).unwrap();
+    FORGOTTEN_AT.raise(&world.disk, lost_revision).unwrap();
+    world.disk.flip_bit(".forgotten-below", 3, 1);
+    world.disk.flip_bit(".forgotten-at", 3, 1);
+
+    sleep(INTERVAL).await;
+    assert_eq!(world.indexed_tombstones().await, []);
+    assert!(FORGOTTEN_BELOW.read(&world.disk) >= lost_bound);
+    assert!(FORGOTTEN_AT.read(&world.disk) >= lost_revision);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_id_deletes_no_ledger_from_before_a_restore() {
     let world = World::new().await;
     let ledger = world.create(OTHER_BOOKIE).await;
     world.catalog.delete(ledger).await.unwrap();
-    world.catalog.fold_deletions(Version::new(u64::MAX)).await.unwrap();
+    world.fold_all().await;
     // A metastore that was rolled back has issued the id a second time.
     world.store_entry(ledger, WriterId(Uuid::nil())).await;
     world.note_restore().await;
@@ -144,7 +200,7 @@ async fn a_tombstone_from_before_a_restore_stays() {
     world.start_mirror();
     let ledger = world.deleted_ledger().await;
     sleep(MINUTE).await;
-    world.catalog.fold_deletions(Version::new(u64::MAX)).await.unwrap();
+    world.fold_all().await;
     world.note_restore().await;
     sleep(3 * INTERVAL).await;
     assert_eq!(world.indexed_tombstones().await, [ledger]);
