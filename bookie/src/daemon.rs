@@ -12,7 +12,7 @@ use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::{Catalog, Kind, rack_label};
 use inkfast_control::planner::Planner;
 use inkfast_control::{placement, repair, retention};
-use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
+use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore, Version};
 use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::UnenforcedPolicy;
 use inkfast_wire::{
@@ -108,6 +108,8 @@ impl Run {
             claim_directories(&config, &mut options, &metastore, &remote, &catalog).await?;
         let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
             open_directories(&config, &catalog, claimed).await?;
+        // We take this before the check below decides which ledgers are new, so that the collector sees their deletions.
+        let started_at = history.verified_revision();
         let endpoint = listen(&config, &bookie).await?.with_loss_limit(options.loss_limit);
         // This check must come before we serve any request, because a stale directory would report lost entries as
         // absent.
@@ -129,7 +131,9 @@ impl Run {
         let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
         // Retention reports the policies that it cannot enforce to the service.
         let (report_unenforced, unenforced) = watch::channel(Vec::new());
-        maintenance.extend(start_repairs(replicas.clone(), catalog.clone(), report_unenforced));
+        let repairs =
+            start_repairs(replicas.clone(), catalog.clone(), started_at, report_unenforced);
+        maintenance.extend(repairs);
         let service = serve_clients(
             endpoint.clone(),
             metastore.clone(),
@@ -409,6 +413,7 @@ fn repair_client(endpoint: &Endpoint, metastore: &RemoteMetastore, config: &Conf
 fn start_repairs(
     replicas: OwnReplicas,
     foreground: Catalog,
+    started_at: Version,
     unenforced: watch::Sender<Vec<UnenforcedPolicy>>,
 ) -> [Task; 8] {
     let OwnReplicas { client, bookie, directories, .. } = replicas.clone();
@@ -428,7 +433,7 @@ fn start_repairs(
         writers: replicas.writers.clone(),
         claims,
     };
-    let collection = garbage_collection::run(collected, abandoned);
+    let collection = garbage_collection::run(collected, started_at, abandoned);
     let operator = read_only::run(planner.roster.clone(), bookie, directories);
     let repairs = repair::run(planner, bookie, awaiting_end);
     [

@@ -4,8 +4,8 @@
 //! A departure only says where to look, and those two modules decide. The bookie learns of departures in two ways, and
 //! neither reads the keys of other bookies:
 //! * It watches the records of its own replicas.
-//! * It *compares* the index of each store with these records: when it may have missed departures, and every hour. An
-//!   entry may arrive at a bookie that the ledger never names, or after its ledger was deleted.
+//! * It *compares* the index of each store with these records: at its start, when it may have missed departures, and
+//!   every hour. An entry may arrive at a bookie that the ledger never names, or after its ledger was deleted.
 //!
 //! A *round* handles all departures since the last one together. Beside the rounds, [`expiry`] removes what the deletions
 //! leave behind.
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use inkfast_catalog::Catalog;
 use inkfast_catalog::subscription::Update;
+use inkfast_metastore::Version;
 use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
@@ -65,6 +66,8 @@ struct Collector {
     departed: BTreeSet<LedgerId>,
     /// Whether the bookie may have missed the deletion of a ledger whose writer it would still admit.
     may_admit_deleted: bool,
+    /// The ledgers whose writers stayed admitted after missed deletions. The next comparison checks that they still exist.
+    spared: BTreeSet<LedgerId>,
     next_comparison_at: Instant,
 }
 
@@ -82,16 +85,26 @@ struct CollectedStore {
 }
 
 /// Collects garbage for as long as the bookie runs. `abandoned` has the ledgers whose pulls were not published.
-pub(crate) async fn run(bookie: CollectedBookie, abandoned: mpsc::Receiver<LedgerId>) {
-    tokio::join!(run_rounds(bookie.clone(), abandoned), expiry::run(bookie));
+///
+/// The watch of departures begins at the revision `started_at`. If a ledger of this bookie was deleted before that, its
+/// writer already needs the metastore's consent.
+pub(crate) async fn run(
+    bookie: CollectedBookie,
+    started_at: Version,
+    abandoned: mpsc::Receiver<LedgerId>,
+) {
+    tokio::join!(run_rounds(bookie.clone(), started_at, abandoned), expiry::run(bookie));
 }
 
-async fn run_rounds(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<LedgerId>) {
-    let mut updates = bookie.catalog.subscribe_to_departures(bookie.id);
+async fn run_rounds(
+    bookie: CollectedBookie,
+    started_at: Version,
+    mut abandoned: mpsc::Receiver<LedgerId>,
+) {
+    let mut updates = bookie.catalog.subscribe_to_departures(bookie.id, started_at);
     let mut collector = Collector::new(bookie);
     let mut backoff = BACKOFF;
-    let mut next_round_at = Instant::now() + DELAY;
-    let mut has_subscribed = false;
+    let mut next_round_at = Instant::now();
     loop {
         let departed = tokio::select! {
             Some(ledger) = abandoned.recv() => vec![ledger],
@@ -100,9 +113,7 @@ async fn run_rounds(bookie: CollectedBookie, mut abandoned: mpsc::Receiver<Ledge
                 // The subscription has started afresh, so any ledger may have left this bookie unnoticed.
                 Ok(Update::Snapshot(())) => {
                     collector.compare_all();
-                    // The start of the bookie has already made the writers of earlier ledgers ask the metastore.
-                    collector.may_admit_deleted |= has_subscribed;
-                    has_subscribed = true;
+                    collector.may_admit_deleted = true;
                     backoff.reset();
                     next_round_at = Instant::now();
                     continue;
@@ -153,7 +164,8 @@ impl Collector {
             stores,
             departed: BTreeSet::new(),
             may_admit_deleted: false,
-            next_comparison_at: now + COMPARISON_INTERVAL,
+            spared: BTreeSet::new(),
+            next_comparison_at: now,
         }
     }
 
@@ -194,12 +206,13 @@ impl Collector {
 
     /// Suppose that a ledger is deleted unnoticed, before its first entry has arrived here. No store has it, but its writer
     /// may still send entries. So the writers of all existing ledgers need the metastore's consent from now on. The next
-    /// comparison finds those that are connected already.
+    /// comparison checks the ledgers of those that have a session already, even if that session has ended by then.
     async fn refuse_missed_writers(&mut self) -> Result<(), Failure> {
         let CollectedBookie { catalog, history, writers, .. } = &self.bookie;
         // A metastore that was rolled back would issue an id that is too low.
         history.verify().await?;
-        writers.on_missed_deletions(catalog.next_ledger_id().await?);
+        let first_new = catalog.next_ledger_id().await?;
+        self.spared = writers.on_missed_deletions(first_new);
         self.may_admit_deleted = false;
         self.compare_all();
         Ok(())
@@ -222,6 +235,11 @@ impl Collector {
             stored.extend(connected.into_iter().map(|ledger| (ledger, false)));
             let needed = self.bookie.catalog.all_ledgers_of(self.bookie.id).await?;
             stored.retain(|(ledger, _)| needed.binary_search(ledger).is_err());
+            for ledger in mem::take(&mut self.spared) {
+                if needed.binary_search(&ledger).is_err() {
+                    self.departed.insert(ledger);
+                }
+            }
             for state in self.stores.iter_mut().filter(|state| state.can_compare()) {
                 stored.extend(state.ledgers_except(&needed).await);
             }

@@ -16,7 +16,7 @@ use inkfast_catalog::Catalog;
 use inkfast_catalog::history::{History, HistoryPoint, ROLLED_BACK};
 use inkfast_control::audit::HISTORY_TIMED_OUT;
 use inkfast_disk::{Disk, Executor};
-use inkfast_metastore::Metastore;
+use inkfast_metastore::{Metastore, Version};
 use inkfast_protocol::Refusal;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -151,6 +151,11 @@ impl HistoryCheck {
             return Ok(());
         }
         Err(Refusal::Fenced)
+    }
+
+    /// Returns the revision of the latest history that has passed the check.
+    pub(crate) fn verified_revision(&self) -> Version {
+        Version::new(self.0.known.lock().verified.revision)
     }
 
     /// Notes a state that the mirror has reached.

@@ -125,9 +125,10 @@ impl Writers {
         self.admission.lock().forget(ledger)
     }
 
-    /// Admits no further writer of a ledger below this id without asking the metastore, unless it is connected.
-    pub(crate) fn on_missed_deletions(&self, first_new: LedgerId) {
-        self.admission.lock().on_missed_deletions(first_new);
+    /// Admits no further writer of a ledger below this id without asking the metastore, unless it has a session. Returns
+    /// the ledgers of the writers that have one.
+    pub(crate) fn on_missed_deletions(&self, first_new: LedgerId) -> BTreeSet<LedgerId> {
+        self.admission.lock().on_missed_deletions(first_new)
     }
 
     /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped. A recovery writes

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{StreamExt, TryStreamExt};
-use inkfast_metastore::Transaction;
+use inkfast_metastore::{Transaction, Version};
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 
@@ -146,15 +146,19 @@ impl Catalog {
         holdings.map(|found| ledger_in(&found?.key)).try_collect().await
     }
 
-    /// Subscribes to the ledgers that stop naming a bookie, because they were moved or deleted. A snapshot has no data:
-    /// it means that departures may have been missed, so the caller must check all its ledgers.
-    pub fn subscribe_to_departures(&self, bookie: BookieId) -> Subscription<Update<(), LedgerId>> {
+    /// Subscribes to the ledgers that stop naming a bookie after a revision, because they were moved or deleted. A
+    /// snapshot has no data: it means that departures may have been missed, so the caller must check all its ledgers.
+    pub fn subscribe_to_departures(
+        &self,
+        bookie: BookieId,
+        after: Version,
+    ) -> Subscription<Update<(), LedgerId>> {
         let read = move |catalog: Self| async move {
             // The cookie is read only to get a current revision, from which the watch starts.
             let (_, revision) = catalog.get_at(Key::Cookie(bookie)).await?;
             Ok((Update::Snapshot(()), revision))
         };
-        self.subscribe(vec![Kind::Replica.within(&bookie)], read, |changes| {
+        self.subscribe_after(Some(after), vec![Kind::Replica.within(&bookie)], read, |changes| {
             // The bookie has one replica key for each ledger that names it. A change without a value is a deletion.
             let removed = changes.iter().filter(|change| change.now.is_none());
             Some(Update::Changes(

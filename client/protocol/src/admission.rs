@@ -105,11 +105,13 @@ impl Admission {
         true
     }
 
-    /// Handles that the bookie may have missed the deletion of any ledger below `first_new`. The caller must look for the
-    /// deletions of those whose writers have a session.
-    pub fn on_missed_deletions(&mut self, first_new: LedgerId) {
+    /// Handles that the bookie may have missed the deletion of any ledger below `first_new`. Returns the ledgers whose
+    /// writers have a session, and so may stay accepted. The caller must look for their deletions.
+    #[must_use]
+    pub fn on_missed_deletions(&mut self, first_new: LedgerId) -> BTreeSet<LedgerId> {
         self.open.retain(|ledger| self.sessions.contains_key(ledger));
         self.raise(first_new.get());
+        self.sessions.keys().copied().collect()
     }
 
     /// Raises the bound. A writer that is connected stays accepted, so that it can reconnect while the metastore is down.
@@ -153,7 +155,7 @@ mod tests {
             let mut admission = Admission::default();
             admission.on_session_begun(connected);
             if has_missed_deletions {
-                admission.on_missed_deletions(new);
+                assert_eq!(admission.on_missed_deletions(new), BTreeSet::from([connected]));
             } else {
                 assert!(admission.forget(deleted));
             }

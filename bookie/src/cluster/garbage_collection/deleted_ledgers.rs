@@ -89,8 +89,10 @@ impl Collector {
         // A bookie of the ledger that has no record of it needs a tombstone, which refuses late adds.
         let mut has_failed = self.stores.iter().any(|state| state.has_failed);
         for DeletedLedger { ledger, record, .. } in &deleted {
-            let is_named = record.as_ref().is_some_and(|it| it.bookies.contains(&self.bookie.id));
-            let expects_adds = is_named || self.bookie.writers.is_connected(*ledger);
+            // A folded record no longer tells which bookies the ledger had.
+            let may_be_named =
+                record.as_ref().is_none_or(|it| it.bookies.contains(&self.bookie.id));
+            let expects_adds = may_be_named || self.bookie.writers.is_connected(*ledger);
             if due.contains(ledger) || !expects_adds {
                 continue;
             }

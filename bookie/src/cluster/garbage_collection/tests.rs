@@ -38,6 +38,7 @@ struct World {
     history: HistoryCheck,
     directories: LedgerDirectories,
     writers: Writers,
+    started_at: Version,
 }
 
 /// Returns the encoded registration of a bookie of a release.
@@ -68,7 +69,9 @@ impl World {
         catalog.add_cookie(BOOKIE, &Cookie::default()).await.unwrap();
         let history = HistoryCheck::load(metastore.clone(), Vec::new(), executor).await;
         let writers = Writers::new(catalog.clone(), Admission::default());
-        Self { disk: memory_disk, metastore, catalog, history, directories, writers }
+        history.verify().await.unwrap();
+        let started_at = history.verified_revision();
+        Self { disk: memory_disk, metastore, catalog, history, directories, writers, started_at }
     }
 
     /// Registers a bookie of a release.
@@ -80,6 +83,20 @@ impl World {
     async fn fold_all(&self) {
         let bound = self.catalog.fold_bound().await.unwrap().unwrap();
         self.catalog.fold_deletions(bound).await.unwrap();
+    }
+
+    /// Deletes some ledgers. No other task runs before the metastore has dropped that from its recent changes.
+    fn delete_unnoticed(&self, ledgers: &[LedgerId]) {
+        let flood = async {
+            for ledger in ledgers {
+                self.catalog.delete(*ledger).await.unwrap();
+            }
+            for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
+                let write = Transaction::new().put("other", vec![0; VALUE_BYTES_MAX]);
+                self.metastore.commit(write).await.unwrap();
+            }
+        };
+        unconstrained(flood).now_or_never().unwrap();
     }
 
     async fn put(&self, key: Key, value: Vec<u8>) {
@@ -101,7 +118,7 @@ impl World {
             writers: self.writers.clone(),
             claims: Claims::default(),
         };
-        tokio::spawn(run(bookie, mpsc::channel(1).1));
+        tokio::spawn(run(bookie, self.started_at, mpsc::channel(1).1));
     }
 
     fn start_mirror(&self) {
@@ -182,17 +199,59 @@ async fn a_deletion_waits_for_a_slow_mirror_but_not_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_own_ledgers_without_entries_get_tombstones() {
+async fn only_own_ledgers_without_entries_get_tombstones_also_before_the_collector_starts() {
     let world = World::new().await;
-    let own = world.create(BOOKIE).await;
+    let missed = world.create(BOOKIE).await;
+    let watched = world.create(BOOKIE).await;
     let foreign = world.create(OTHER_BOOKIE).await;
+    world.catalog.delete(missed).await.unwrap();
+    world.catalog.delete(foreign).await.unwrap();
     world.start_mirror();
     world.start_collector();
     sleep(MINUTE).await;
-    world.catalog.delete(own).await.unwrap();
-    world.catalog.delete(foreign).await.unwrap();
+    assert!(world.has_tombstone(missed).await);
+    assert!(!world.has_tombstone(watched).await && !world.has_tombstone(foreign).await);
+
+    world.catalog.delete(watched).await.unwrap();
     sleep(2 * DELAY).await;
-    assert!(world.has_tombstone(own).await && !world.has_tombstone(foreign).await);
+    assert!(world.has_tombstone(watched).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_is_refused_if_the_first_watch_has_missed_its_deletion() {
+    let world = World::new().await;
+    let ledger = world.create(BOOKIE).await;
+    world.delete_unnoticed(&[ledger]);
+    world.start_mirror();
+    world.start_collector();
+    sleep(MINUTE).await;
+    assert_eq!(world.connect(ledger).await.err(), Some(Refusal::Fenced));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missed_deletion_gets_a_tombstone_if_its_writer_is_admitted_but_not_connected() {
+    let world = World::new().await;
+    let ledger = world.create(BOOKIE).await;
+    world.start_mirror();
+    world.start_collector();
+    sleep(MINUTE).await;
+
+    let _admitted = world.writers.admit(ledger, Some(&world.history)).await.unwrap();
+    world.delete_unnoticed(&[ledger]);
+    sleep(MINUTE).await;
+    assert!(world.has_tombstone(ledger).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_departure_gets_a_tombstone_although_its_record_was_folded() {
+    let world = World::new().await;
+    let ledger = world.create(BOOKIE).await;
+    world.catalog.delete(ledger).await.unwrap();
+    world.fold_all().await;
+    world.start_mirror();
+    world.start_collector();
+    sleep(MINUTE).await;
+    assert!(world.has_tombstone(ledger).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,16 +265,7 @@ async fn the_writers_of_empty_ledgers_are_refused_after_missed_deletions() {
     world.start_collector();
     sleep(MINUTE).await;
 
-    // The collector does not run before the metastore has dropped the deletions from its recent changes.
-    let flood = async {
-        world.catalog.delete(connected).await.unwrap();
-        world.catalog.delete(idle).await.unwrap();
-        for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
-            let write = Transaction::new().put("other", vec![0; VALUE_BYTES_MAX]);
-            world.metastore.commit(write).await.unwrap();
-        }
-    };
-    unconstrained(flood).now_or_never().unwrap();
+    world.delete_unnoticed(&[connected, idle]);
     sleep(MINUTE).await;
 
     assert!(world.has_tombstone(connected).await && !world.has_tombstone(idle).await);

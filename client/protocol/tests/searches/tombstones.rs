@@ -3,6 +3,7 @@
 //! A ledger is fenced or not, deleted, and forgotten. Meanwhile its writer opens sessions and sends entries, the bookie
 //! restarts or rebuilds its index, a late repair arrives, and the metastore is rolled back or restored from a backup in
 //! which the ledger is open. Once the bookie has had a fence or a tombstone, it must never take the writer's entry.
+//! The same holds once it has left a deletion to the admission, for as long as the metastore is not rolled back.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -56,6 +57,8 @@ struct State {
     is_forgetting: bool,
     sessions: [Session; 2],
     has_refused_writer: bool,
+    /// Whether the collector has left the deletion to the admission, and so writes no tombstone.
+    relies_on_admission: bool,
     has_forgotten: bool,
 }
 
@@ -70,6 +73,8 @@ enum Step {
     /// The bookie forgets a newer ledger, which raises the bound above this one.
     ForgetNewer,
     MissDeletions,
+    /// A store has failed, so the collector cannot write the tombstone.
+    DoWithoutTombstone,
     /// A late repair, or a rebuild of the index, brings entries back without the fence.
     ReturnEntries,
     Restart,
@@ -115,7 +120,17 @@ impl State {
                 assert!(next.admission.forget(id(LEDGER + 1)));
                 next.stored_bound = LEDGER + 2;
             }
-            Step::MissDeletions => next.admission.on_missed_deletions(id(LEDGER + 3)),
+            Step::MissDeletions => {
+                let spared = next.admission.on_missed_deletions(id(LEDGER + 3));
+                if is_proven && !spared.contains(&id(LEDGER)) {
+                    next.relies_on_admission = true;
+                }
+            }
+            Step::DoWithoutTombstone if is_proven => {
+                if next.admission.forget(id(LEDGER)) {
+                    next.relies_on_admission = true;
+                }
+            }
             Step::ReturnEntries if self.row == Row::Absent => next.row = Row::Unfenced,
             Step::Restart => {
                 let restarted = Admission::after_restart(id(LEDGER + 3));
@@ -126,6 +141,7 @@ impl State {
             Step::RollBack if self.listing != Listing::Open => {
                 next.listing = Listing::Open;
                 next.is_rolled_back = true;
+                next.relies_on_admission = false;
             }
             // A restore puts each open ledger of its backup into recovery.
             Step::Restore => {
@@ -209,7 +225,7 @@ impl State {
 fn a_refused_writer_stays_refused_without_its_tombstone() {
     use Step::*;
     let mut steps = vec![Recover, Fence, Delete, Collect, DecideToForget, Forget, ForgetNewer];
-    steps.extend([MissDeletions, ReturnEntries, Restart, RollBack, Restore]);
+    steps.extend([MissDeletions, DoWithoutTombstone, ReturnEntries, Restart, RollBack, Restore]);
     steps.extend([Advance(0), Advance(1), Disconnect(0), Disconnect(1)]);
     let first = State {
         listing: Listing::Open,
@@ -221,6 +237,7 @@ fn a_refused_writer_stays_refused_without_its_tombstone() {
         is_forgetting: false,
         sessions: [Session::Closed; 2],
         has_refused_writer: false,
+        relies_on_admission: false,
         has_forgotten: false,
     };
 
@@ -228,7 +245,8 @@ fn a_refused_writer_stays_refused_without_its_tombstone() {
     let mut found = BTreeMap::new();
     let mut unvisited = VecDeque::from([(first, Vec::new())]);
     while let Some((state, path)) = unvisited.pop_front() {
-        assert!(!(state.has_refused_writer && state.takes_entry()), "after {path:?}: {state:?}");
+        let must_refuse = state.has_refused_writer || state.relies_on_admission;
+        assert!(!(must_refuse && state.takes_entry()), "after {path:?}: {state:?}");
         for &step in &steps {
             if let Some(next) = state.after(step)
                 && found.insert(format!("{next:?}"), next.clone()).is_none()
@@ -240,6 +258,7 @@ fn a_refused_writer_stays_refused_without_its_tombstone() {
 
     let is_reached = |goal: fn(&State) -> bool| found.values().any(goal);
     assert!(is_reached(|state| state.stored_bound > LEDGER && state.takes_entry()));
+    assert!(is_reached(|state| state.relies_on_admission && !state.has_refused_writer));
     assert!(is_reached(|state| state.has_forgotten && state.is_rolled_back));
     assert!(is_reached(|state| state.has_forgotten && state.is_restored));
     assert!(is_reached(|state| state.has_forgotten && state.row == Row::Unfenced));
