@@ -66,7 +66,7 @@ fn a_leap_of_epochs_breaks_no_guarantee() {
 }
 
 #[test]
-fn forgotten_tombstones_change_no_recovery_for_the_worse() {
+fn forgotten_tombstones_hide_no_loss_and_bring_no_record_back() {
     // Tombstones matter most where a bookie has missed a deletion, or has followed another history.
     let is_central = |case: &Case| {
         case.fates.len() <= 3 && case.fates.iter().all(|it| matches!(it, Fate::Up | Fate::Stale))

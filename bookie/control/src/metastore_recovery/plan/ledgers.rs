@@ -70,8 +70,9 @@ impl Plan {
         forked_logs
     }
 
-    /// Returns whether only foreign bookies know a ledger that the snapshot lacks. If the snapshot records the ledger's
-    /// deletion, our history has had it too.
+    /// Returns whether only foreign bookies know a ledger that the snapshot lacks. If the snapshot has the ledger's
+    /// deletion record, our history has had it too. The deleted ids do not count here, because they name no writer: the
+    /// other history may have used the id for a segment of its own, and a needless gap is better than a missing one.
     fn is_only_in_other_history(&self, ledger: LedgerId) -> bool {
         self.have_all_holders_followed(ledger, Followed::OtherHistory)
             && !self.has(Key::Deleted(ledger))

@@ -118,10 +118,11 @@ pub(super) fn judge_forgetting(
         }
         Some((returned, risks_loss))
     };
-    let Some(((with_tombstones, was_risky), (without, is_risky))) =
-        recover(quick).zip(recover(slow))
-    else {
-        return Ok(());
+    let ((with_tombstones, was_risky), (without, is_risky)) = match (recover(quick), recover(slow))
+    {
+        (Some(of_quick), Some(of_slow)) => (of_quick, of_slow),
+        (None, None) => return Ok(()),
+        _ => return Err("only one of the two stories has a plan".to_owned()),
     };
     require(without.is_subset(&with_tombstones), "a deleted ledger is back")?;
     require(is_risky || !was_risky, "a possible loss is overlooked")
