@@ -11,7 +11,8 @@ impl Store {
     /// Returns the location of each entry, or why there is none, in the order of the ids.
     ///
     /// Only [`Absent`](Refusal::Absent) proves that the entry was never stored, and
-    /// [`Deleted`](Refusal::Deleted) that its ledger was deleted.
+    /// [`Deleted`](Refusal::Deleted) that its ledger was deleted. Once the tombstone of a deleted ledger is
+    /// [forgotten](Self::forget_tombstones), its entries are `Absent` too.
     pub(crate) async fn locate(
         &self,
         ledger: LedgerId,

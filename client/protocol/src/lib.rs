@@ -105,7 +105,9 @@
 //! ensemble that the writer used, so none of them can miss a confirmed entry.
 //!
 //! A bookie responds with [`Refusal::Absent`] only if it is certain that it never stored the entry.
-//! Timeouts and all other refusals are inconclusive.
+//! Timeouts and all other refusals are inconclusive. The exception is a deleted ledger whose tombstone the
+//! bookie has forgotten. Only a metastore that was restored from a backup alone, or rolled back, still
+//! lists such a ledger. A recovery may then close it without the deleted entries.
 //!
 //! # Reads
 //! The [`reader`] reads confirmed entries. It requests each range from one bookie of the write set, and

@@ -8,7 +8,7 @@ use crate::messages::Refused;
 /// inconclusive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 pub enum Refusal {
-    /// The bookie is certain that it never stored the entry.
+    /// The bookie is certain that it never stored the entry, unless the ledger was deleted and its tombstone forgotten.
     #[error("never stored the entry")]
     Absent,
     /// The outcome is unknown: the bookie cannot tell, or is unreachable.
