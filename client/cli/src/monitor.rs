@@ -76,6 +76,8 @@ pub(crate) struct State {
     pub(crate) failure: Option<Failure>,
     /// The daemons that a probe has found failed since the latest check.
     pub(crate) outages: Vec<Finding>,
+    /// When a probe has last found any.
+    outages_at: Option<Instant>,
     /// The Raft entries that each member has applied per second, by its id.
     pub(crate) member_loads: loads::MemberLoads,
     /// The rack that each member has last reported, by its id. Only the member itself knows it.
@@ -149,7 +151,8 @@ impl Monitor {
     pub(crate) fn publish_gauges(&self) {
         if self.is_continuous() {
             let interval = self.check_interval(self.state().health().map(|health| &**health));
-            self.gauges.lock().publish(interval.max(BACKGROUND_INTERVAL));
+            let outage_count = self.state().outages.len();
+            self.gauges.lock().publish(interval.max(BACKGROUND_INTERVAL), outage_count);
         }
     }
 
@@ -230,15 +233,15 @@ impl Monitor {
             health.map(|it| DaemonStates::new(&it.members, &it.bookies)).unwrap_or_default();
         let outages = daemons.failures_since(&checked);
         // An outage stays until a check replaces it, because the daemon may have missed entries meanwhile.
+        let mut state = self.state();
         if !outages.is_empty() {
-            self.record(None);
-            self.state().outages = outages;
+            state.outages = outages;
+            state.outages_at = Some(Instant::now());
         }
-        let state = self.state();
         daemons != checked || !state.outages.is_empty() || state.failure.is_some()
     }
 
-    /// Gives the result of a check to the metrics. `None` means that nothing is known, except that there is a problem.
+    /// Gives the result of a check to the metrics. `None` means that the check has failed.
     fn record(&self, health: Option<Arc<Health>>) {
         if self.is_continuous() {
             self.gauges.lock().record(health);
@@ -336,7 +339,10 @@ impl State {
 
     fn on_health(&mut self, health: Arc<Health>) {
         let time_ms = to_unix_ms(SystemTime::now());
-        self.outages.clear();
+        // A slow check may have asked a daemon before its failure.
+        if self.outages_at < Some(health.began) {
+            self.outages.clear();
+        }
         if let Some(previous) = &self.checked {
             if is_premature(&previous.health, previous.at, &health) {
                 return;

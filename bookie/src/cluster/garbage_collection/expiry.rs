@@ -101,6 +101,10 @@ async fn fold_records(bookie: &CollectedBookie, bound: FoldBound) -> Result<(), 
         if records > 0 {
             tracing::info!(records, "folded deletion records");
         }
+    } else if is_responsible(&roster, bookie.id) {
+        tracing::warn!(
+            "deletion records kept: upgrade or decommission each bookie that has not run 0.2.0 or later"
+        );
     }
     Ok(())
 }

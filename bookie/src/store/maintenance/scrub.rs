@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two verifications of a journal file.
 const ROUND: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The same for a file with corrupt entries. That finds the entries which reads have missed or which could not be named,
-/// and forgets those that were repaired.
+/// and forgets those that were repaired. The time doubles while their number stays the same.
 const CORRUPT_ROUND: Duration = Duration::from_secs(300);
 /// How often the scrub requests a checkpoint. It knows only the journal files that the index has, and a quiet bookie
 /// makes no checkpoints on its own.
@@ -77,9 +77,9 @@ impl CorruptJournalFiles {
         corrupt.add(entry, entries_max);
     }
 
-    /// Returns whether a journal file is known to have corrupt entries.
-    fn has_entries(&self, file: JournalFileNumber) -> bool {
-        self.lock().get(&file).is_some_and(|corrupt| *corrupt != CorruptEntries::default())
+    /// Returns how many entries of a journal file are known to be corrupt.
+    fn count(&self, file: JournalFileNumber) -> u64 {
+        self.lock().get(&file).map_or(0, |corrupt| corrupt.entries.len() as u64 + corrupt.unnamed)
     }
 
     /// Returns how many ids of corrupt entries a journal file may remember: what the others leave of [`ENTRIES_MAX`].
@@ -146,6 +146,9 @@ pub(crate) struct Scrub {
     /// When this process has read each journal file, or has first seen one that it created. The index
     /// only knows the sound ones, and only after a checkpoint.
     read_at_ms: BTreeMap<JournalFileNumber, u64>,
+    /// For each journal file that was found corrupt, the number of its corrupt entries then, and the time until its next
+    /// verification.
+    reported: BTreeMap<JournalFileNumber, (u64, Duration)>,
     /// The newest journal file that an earlier process may have written to.
     last_inherited: Option<JournalFileNumber>,
 }
@@ -159,6 +162,7 @@ impl Scrub {
             began_ms: now_ms,
             checkpoint_at: Instant::now(),
             read_at_ms: BTreeMap::new(),
+            reported: BTreeMap::new(),
             last_inherited: None,
         }
     }
@@ -180,6 +184,7 @@ impl Scrub {
         };
         // We forget the journal files that were dropped, and the corruption in those without live records.
         self.read_at_ms.retain(|number, _| journal_files.contains_key(number));
+        self.reported.retain(|number, _| journal_files.contains_key(number));
         self.store.corruption.lock().retain(|number, _| is_live(&journal_files, *number));
         let now = self.now_ms();
         // A journal file that this process has created counts as read when we first see it.
@@ -190,7 +195,7 @@ impl Scrub {
 
         let Some(file) = self.longest_due(&journal_files) else { return Ok(false) };
         let mut end = journal_files[&file].bytes;
-        if file == growing || self.store.corruption.has_entries(file) {
+        if file == growing || self.store.corruption.count(file) > 0 {
             // The result replaces what reads have found in the journal file, so the index must have the newest records
             // and repairs.
             unless_stuck(self.store.checkpoint()).await?;
@@ -213,11 +218,18 @@ impl Scrub {
                 unless_stuck(self.store.leave_journal_file()).await?;
             }
             self.report(file, corruption).await?;
+            let count = self.store.corruption.count(file);
+            let round = match self.reported.get(&file) {
+                Some(&(earlier_count, round)) if earlier_count == count => ROUND.min(2 * round),
+                _ => CORRUPT_ROUND,
+            };
+            self.reported.insert(file, (count, round));
         }
         Ok(true)
     }
 
-    /// Returns the live journal file that was read the longest ago, among those that are due.
+    /// Returns the live journal file that was read the longest ago, among those that are due. One in which a read has
+    /// found new corruption comes first.
     fn longest_due(
         &self,
         journal_files: &BTreeMap<JournalFileNumber, JournalFileInfo>,
@@ -228,13 +240,20 @@ impl Scrub {
                 continue;
             }
             let last_read = self.last_read(file, info);
-            let round = if self.store.corruption.has_entries(file) { CORRUPT_ROUND } else { ROUND };
+            let (is_routine, round) =
+                match (self.store.corruption.count(file), self.reported.get(&file)) {
+                    (0, _) => (true, ROUND),
+                    (count, Some(&(reported_count, round))) if count == reported_count => {
+                        (true, round)
+                    }
+                    _ => (false, CORRUPT_ROUND),
+                };
             if self.is_due(last_read, round) {
-                due.push((last_read, file));
+                due.push((is_routine, last_read, file));
             }
         }
         // A journal file that was never read has no time, and so sorts first.
-        due.into_iter().min().map(|(_, file)| file)
+        due.into_iter().min().map(|(.., file)| file)
     }
 
     /// Reads a journal file, and returns its damaged ranges. Returns none if the scrub was paused

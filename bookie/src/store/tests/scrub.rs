@@ -197,12 +197,16 @@ async fn a_file_in_which_a_read_finds_corruption_is_verified_until_its_entries_a
     assert_eq!(world.verify(&mut scrub).await, 1);
     let corrupt = [2, 5].map(|id| (ledger(1), EntryId::new(id)));
     assert_eq!(world.store.corrupt_entries().entries, corrupt);
+    for expected_count in [1, 0, 1] {
+        advance(Duration::from_secs(300)).await;
+        assert_eq!(world.verify(&mut scrub).await, expected_count);
+    }
 
     for id in [2, 5] {
         world.add(&recovery(), &entry(1, id, &"x".repeat(2000))).await.unwrap();
     }
     for expected_count in [1, 0] {
-        advance(Duration::from_secs(300)).await;
+        advance(Duration::from_secs(1200)).await;
         assert_eq!(world.verify(&mut scrub).await, expected_count);
         assert_eq!(world.store.corrupt_entries(), CorruptEntries::default());
     }

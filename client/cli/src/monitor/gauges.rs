@@ -28,7 +28,7 @@ impl ClusterGauges {
         Self { latest: None, checked_at: Instant::now() }
     }
 
-    /// Keeps the result of a check. `None` means that the check has failed, or that a daemon has since.
+    /// Keeps the result of a check. `None` means that the check has failed.
     pub(super) fn record(&mut self, health: Option<Arc<Health>>) {
         if let Some(health) = &health {
             self.checked_at = health.began;
@@ -36,30 +36,28 @@ impl ClusterGauges {
         self.latest = Some(Check { ended: Instant::now(), health });
     }
 
-    /// Sets the gauges whose values are known. The others are not updated, and so expire.
-    pub(super) fn publish(&self, interval: Duration) {
+    /// Sets the gauges whose values are known. The others are not updated, and so expire. `outage_count` daemons have
+    /// failed since the check.
+    pub(super) fn publish(&self, interval: Duration, outage_count: usize) {
         gauge!("inkfast_cluster_scan_age_seconds").set(self.checked_at.elapsed());
         gauge!("inkfast_cluster_scan_interval_seconds").set(interval);
-        let Some(Check { ended, health }) = &self.latest else { return };
-        if ended.elapsed() > interval + OVERDUE_MAX {
-            return;
-        }
-
-        if let Some(health) = health {
-            publish_findings(health);
+        let current =
+            self.latest.as_ref().filter(|check| check.ended.elapsed() <= interval + OVERDUE_MAX);
+        if let Some(Check { health: Some(health), .. }) = current {
+            publish_findings(health, outage_count);
             publish_bookies(health);
             publish_ledgers(health);
-        } else {
+        } else if current.is_some() || outage_count > 0 {
             gauge!("inkfast_cluster_problems").set(1.0);
             gauge!("inkfast_cluster_unhealthy").set(1.0);
         }
     }
 }
 
-fn publish_findings(health: &Health) {
+fn publish_findings(health: &Health, outage_count: usize) {
     let count_findings =
         |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
-    let unhealthy = count_findings(Severity::Unhealthy);
+    let unhealthy = count_findings(Severity::Unhealthy) + outage_count as f64;
     let certificate = count_findings(Severity::Certificate);
     let warning = count_findings(Severity::Warning);
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use inkfast_control::bookies::Bookies;
+use inkfast_control::bookies::{Bookie, Bookies};
 use inkfast_control::health::{Code, Finding, Members, Severity};
 use inkfast_control::pacer;
 use tokio::time::Instant;
@@ -29,17 +29,14 @@ impl DaemonStates {
     pub(super) fn new(members: &Members, bookies: &Bookies) -> Self {
         let mut states = BTreeMap::new();
         for member in &members.all {
-            let failure = member.report.is_err().then_some(Code::MemberUnreachable);
+            let failure = match &member.report {
+                Ok(report) => report.not_ready.is_some().then_some(Code::MemberNotReady),
+                Err(_) => Some(Code::MemberUnreachable),
+            };
             states.insert(format!("metastore member {}", member.address), failure);
         }
-        // A drained bookie may stop, and a replaced one has a successor.
-        for bookie in bookies.iter().filter(|it| !it.entry.is_drained && !it.entry.is_replaced) {
-            let failure = if bookie.is_down() {
-                Some(Code::BookieDown)
-            } else {
-                (!bookie.faults.is_empty()).then_some(Code::BookieFault)
-            };
-            states.insert(format!("bookie {}", bookie.name()), failure);
+        for bookie in bookies.in_use() {
+            states.insert(format!("bookie {}", bookie.name()), failure_of(bookie));
         }
         Self(states)
     }
@@ -63,6 +60,19 @@ impl DaemonStates {
             }
         }
         findings
+    }
+}
+
+fn failure_of(bookie: &Bookie) -> Option<Code> {
+    let registration = &bookie.entry.registration;
+    if bookie.is_down() {
+        Some(Code::BookieDown)
+    } else if !bookie.faults.is_empty() || !registration.warnings.is_empty() {
+        Some(Code::BookieFault)
+    } else if registration.read_only.is_some() && !bookie.entry.is_withdrawn() {
+        Some(Code::BookieReadOnly)
+    } else {
+        None
     }
 }
 

@@ -4,6 +4,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.SequencedMap;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.function.LongSupplier;
 import java.util.function.ToIntFunction;
@@ -13,8 +14,8 @@ import java.util.function.ToIntFunction;
  * waits for it before it begins the next one.
  *
  * <p>For example, after entry 10 a subscription asks for entry 12. That read fetches a <i>window</i> of the entries 12 to
- * 111, which also serves the reads of 14, 16 and so on. If a window fails, each read fetches only its own entries, so
- * no error concerns an entry that was not requested.
+ * 111, which also serves the reads of 14, 16 and so on. If a window fails, each read within it fetches only its own
+ * entries, so no error concerns an entry that was not requested.
  *
  * @param <T> an entry
  */
@@ -35,7 +36,7 @@ public final class ReadAhead<T> {
     /** This bounds the windows to 32 MiB. */
     private static final int LEDGERS_MAX = 256;
 
-    private record Window<T>(long first, long end, long begunAt, CompletableFuture<List<T>> entries) {}
+    private record Window<T>(long first, long end, CompletableFuture<List<T>> entries) {}
 
     /** The latest reads of one ledger. The lock of the map guards it. */
     private static final class Reads<T> {
@@ -44,6 +45,8 @@ public final class ReadAhead<T> {
         long entryBytes;
         /** It may be null. */
         Window<T> window;
+        /** When that window has arrived, if it has. */
+        long arrivedAt;
     }
 
     /** The ledger that was read last is the last one. */
@@ -65,8 +68,7 @@ public final class ReadAhead<T> {
         synchronized (ledgers) {
             reads = readsOf(ledger);
             window = reads.window;
-            if (window == null || first < window.first() || end > window.end()
-                    || nanoTime.getAsLong() - window.begunAt() > WINDOW_AGE_MAX_NANOS) {
+            if (window == null || first < window.first() || end > window.end() || hasExpired(reads)) {
                 window = planWindow(reads, first, end, confirmedEnd);
                 isNewWindow = window != null;
                 reads.window = window;
@@ -83,6 +85,12 @@ public final class ReadAhead<T> {
         int offset = (int) (first - window.first());
         return window.entries().thenApply(entries -> entries.subList(offset, offset + (int) (end - first)))
                 .exceptionallyCompose(error -> fetch(reads, first, end, source));
+    }
+
+    /** A window that has failed does not expire, so that the next reads do not wait for the same failure. */
+    private boolean hasExpired(Reads<T> reads) {
+        return reads.window.entries().state() == Future.State.SUCCESS
+                && nanoTime.getAsLong() - reads.arrivedAt > WINDOW_AGE_MAX_NANOS;
     }
 
     private Reads<T> readsOf(long ledger) {
@@ -103,7 +111,7 @@ public final class ReadAhead<T> {
         if (end - reads.end > count / READS_PER_WINDOW_MIN) {
             return null;
         }
-        return new Window<>(first, Math.min(first + count, confirmedEnd), nanoTime.getAsLong(), new CompletableFuture<>());
+        return new Window<>(first, Math.min(first + count, confirmedEnd), new CompletableFuture<>());
     }
 
     private void fill(Window<T> window, Reads<T> reads, Source<T> source) {
@@ -116,8 +124,9 @@ public final class ReadAhead<T> {
                         return;
                     }
                     synchronized (ledgers) {
-                        if (reads.window == window && bytesOf(entries) > 2 * WINDOW_BYTES) {
-                            reads.window = null;
+                        if (reads.window == window) {
+                            reads.arrivedAt = nanoTime.getAsLong();
+                            reads.window = bytesOf(entries) > 2 * WINDOW_BYTES ? null : window;
                         }
                     }
                     window.entries().complete(entries);

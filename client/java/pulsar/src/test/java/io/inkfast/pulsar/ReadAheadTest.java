@@ -37,6 +37,8 @@ public class ReadAheadTest {
     private void read(long ledger, long first, long end) {
         List<Long> read = readAhead.read(ledger, first, end, CONFIRMED_END, (from, to) -> {
             fetched.add(from + "-" + to);
+            // Each fetch is slow.
+            now += TimeUnit.SECONDS.toNanos(2);
             boolean isLost = from <= lostEntry && lostEntry < to;
             return isLost
                     ? CompletableFuture.failedFuture(new IllegalStateException("lost"))
