@@ -378,6 +378,9 @@ fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Tas
         tasks.push(Task::new("compaction", tokio::spawn(compaction)));
         if let Some(rate) = NonZeroU64::new(scrub_rate.unwrap_or(DEFAULT_SCRUB_RATE)) {
             tasks.push(Task::new("scrub", tokio::spawn(scrub::run(store.clone(), rate))));
+        } else {
+            // The operator has chosen that only reads find corrupt entries.
+            store.suspect_files.on_scrubbed(|_| true);
         }
     }
     tasks

@@ -349,7 +349,12 @@ impl LedgerDirectories {
 
     /// Returns the fault of corrupt entries, which is the only one that leaves the bookie writable.
     pub(crate) fn corruption(&self) -> Option<String> {
-        self.0.corruption.lock().clone()
+        let suspect = self.0.open.iter().find(|it| !it.store.suspect_files.is_empty());
+        let searching = suspect.map(|directory| {
+            let dir = directory.path().display();
+            format!("the journal in {dir} is corrupt, and the bookie is looking for the lost entries: wait for their repair")
+        });
+        self.0.corruption.lock().clone().or(searching)
     }
 
     /// Returns whether the directories have every entry that the bookie has acknowledged, as far as they know.

@@ -40,6 +40,7 @@ use inventory::Prefixes;
 use ledgers::SharedLedgers;
 use limbo::Limbo;
 use maintenance::scrub::CorruptJournalFiles;
+use maintenance::suspects::SuspectFiles;
 use outlines::Outlines;
 use share_size::FIRST_SHARE_BYTES;
 use supervisor::Supervisor;
@@ -119,6 +120,7 @@ pub(crate) struct Store {
     durable_batch: Arc<AtomicU64>,
     /// The damage that the scrub has found.
     corruption: Arc<CorruptJournalFiles>,
+    pub(crate) suspect_files: Arc<SuspectFiles>,
     prefixes: Arc<Prefixes>,
     /// About how many bytes were moved to other bookies since compaction last reclaimed them.
     moved_bytes: Arc<AtomicU64>,
@@ -217,6 +219,7 @@ impl Store {
             durable_batch,
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             corruption: Arc::default(),
+            suspect_files: Arc::new(SuspectFiles::new(&report)),
             prefixes: Arc::default(),
             moved_bytes: Arc::default(),
             reclaimable_bytes: Arc::default(),

@@ -308,6 +308,8 @@ impl OwnReplicas {
     pub(crate) async fn replace_corrupt(self) {
         loop {
             sleep(CORRUPTION_INTERVAL).await;
+            let covered_files =
+                Vec::from_iter(self.directories.stores().map(|it| it.suspect_files.scrubbed()));
             let mut corrupt = BTreeMap::<LedgerId, Vec<EntryId>>::new();
             for (ledger, entry) in
                 self.directories.stores().flat_map(|store| store.corrupt_entries().entries)
@@ -324,6 +326,9 @@ impl OwnReplicas {
             }
             // Operators see what remains as a fault of the bookie. If nothing remains, this clears the fault.
             self.directories.set_corruption(self.describe(&unrepaired).await);
+            for (store, files) in self.directories.stores().zip(&covered_files) {
+                store.suspect_files.remove(files);
+            }
         }
     }
 

@@ -10,3 +10,4 @@ pub(super) mod corruption;
 pub(super) mod rebuild;
 mod requests;
 pub(crate) mod scrub;
+pub(crate) mod suspects;

@@ -186,6 +186,7 @@ impl Scrub {
         self.read_at_ms.retain(|number, _| journal_files.contains_key(number));
         self.reported.retain(|number, _| journal_files.contains_key(number));
         self.store.corruption.lock().retain(|number, _| is_live(&journal_files, *number));
+        self.store.suspect_files.on_scrubbed(|number| !is_live(&journal_files, number));
         let now = self.now_ms();
         // A journal file that this process has created counts as read when we first see it.
         let last_inherited = *self.last_inherited.get_or_insert(growing);
@@ -225,11 +226,12 @@ impl Scrub {
             };
             self.reported.insert(file, (count, round));
         }
+        self.store.suspect_files.on_scrubbed(|number| number == file);
         Ok(true)
     }
 
-    /// Returns the live journal file that was read the longest ago, among those that are due. One in which a read has
-    /// found new corruption comes first.
+    /// Returns the live journal file that was read the longest ago, among those that are due. One in which a read or
+    /// the start has found new corruption comes first.
     fn longest_due(
         &self,
         journal_files: &BTreeMap<JournalFileNumber, JournalFileInfo>,
@@ -239,10 +241,14 @@ impl Scrub {
             if info.is_dead() {
                 continue;
             }
+            // An earlier process has verified such a file before its corruption.
+            if self.store.suspect_files.awaits_scrub(file) && !self.read_at_ms.contains_key(&file) {
+                return Some(file);
+            }
             let last_read = self.last_read(file, info);
             let (is_routine, round) =
                 match (self.store.corruption.count(file), self.reported.get(&file)) {
-                    (0, _) => (true, ROUND),
+                    (0, _) if !self.store.suspect_files.awaits_scrub(file) => (true, ROUND),
                     (count, Some(&(reported_count, round))) if count == reported_count => {
                         (true, round)
                     }

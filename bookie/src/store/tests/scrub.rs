@@ -213,6 +213,23 @@ async fn a_file_in_which_a_read_finds_corruption_is_verified_until_its_entries_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_that_the_start_finds_missing_is_verified_at_once() {
+    let world = World::with_files().await;
+    world.verify(&mut world.scrub(NOW_MS)).await;
+    let file = world.location(1, 0).await.file;
+    let disk = world.abort().await;
+    disk.crash(Unsynced::Lost);
+    disk.remove(&file.to_string()).unwrap();
+
+    let world = World::open(disk).await;
+    let suspects = &world.store.suspect_files;
+    assert!(!suspects.is_empty() && suspects.scrubbed().is_empty());
+    assert_eq!(world.verify(&mut world.scrub(NOW_MS + 60_000)).await, 1);
+    assert!(world.store.corrupt_entries().entries.contains(&(ledger(1), EntryId::FIRST)));
+    assert_eq!(suspects.scrubbed(), [file].into());
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_journal_file_damages_all_its_entries_and_some_are_only_counted() {
     let world = World::with_files().await;
     let file = world.location(1, 0).await.file;
