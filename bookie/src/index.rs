@@ -93,6 +93,12 @@ impl Index {
             }
             Err(error) => return Err(error.into()),
         };
+        let highest_ledger = database
+            .read(|tables| Ok(tables.open_table(LEDGERS)?.last()?.map_or(0, |(id, _)| id.value())));
+        // After an error, each ledger needs a lookup, which then reports that error.
+        if let Ok(highest_ledger) = highest_ledger {
+            database.ledgers_end.store(highest_ledger.saturating_add(1), Ordering::SeqCst);
+        }
         Ok(Self { database: Arc::new(database), rows })
     }
 

@@ -23,7 +23,7 @@ pub(super) struct IndexDatabase {
     open: RwLock<Option<OpenDatabase>>,
     /// Notified when the file is found to be damaged.
     corruption: Notify,
-    /// Above the ids of all ledgers that have a row; 0 until the first checkpoint.
+    /// Above the ids of all ledgers that have a row; 0 if that is not known.
     pub(super) ledgers_end: AtomicU64,
 }
 

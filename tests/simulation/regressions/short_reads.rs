@@ -131,6 +131,12 @@ fn dropped_short_reads_are_not_sent() {
     simulate("regressions::short_reads::dropped_short_reads_are_not_sent", || {
         let (mut scenario, [machine]) = Scenario::start(1);
         let reader = closed_ledger(&mut scenario, machine, Replication::new(1, 1, 1).unwrap());
+        // A new connection first receives the large packets that probe its path.
+        let connecting = reader.clone();
+        scenario
+            .finish(scenario.begin(machine, async move { read(&connecting, 0..1).await }))
+            .unwrap();
+        scenario.run_for(2);
         let before = scenario.cluster.bytes_between(1, machine);
         scenario.finish(scenario.begin(machine, async move {
             (0..1000).for_each(|_| drop(reader.read(ids(0..ENTRIES))));
