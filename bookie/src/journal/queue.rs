@@ -60,9 +60,10 @@ impl<T> Appender<T> {
         }
     }
 
-    /// Ends the next batch after its first append with records, so that its time shows the latency of the disk.
+    /// Splits the next batch after its first append with records, so that the time of that part shows the latency of the
+    /// disk. The other part takes no later appends, which would delay those that it has.
     pub(crate) fn request_small_batch(&self) {
-        self.0.state.lock().next_batch_bytes = 1;
+        self.0.state.lock().splits_next_batch = true;
     }
 
     /// Lets the write task end once the queue is empty, as dropping the appender does.
@@ -112,6 +113,7 @@ struct State<T> {
     queued_bytes: usize,
     /// Appends are added to the next batch until it reaches this size.
     next_batch_bytes: usize,
+    splits_next_batch: bool,
     /// Whether the appender was dropped.
     closed: bool,
     /// Whether the writer ended because it had written everything.
@@ -125,6 +127,7 @@ impl<T> Default for Queue<T> {
             queued: VecDeque::new(),
             queued_bytes: 0,
             next_batch_bytes: BATCH_BYTES_MAX,
+            splits_next_batch: false,
             closed: false,
             finished: false,
             failed: None,
@@ -201,17 +204,22 @@ impl<T> State<T> {
     ///
     /// The last append may exceed the limit, so that an append of any size gets into a batch.
     fn take_batch(&mut self) -> Vec<Append<T>> {
+        let bytes_max = if self.splits_next_batch { 1 } else { self.next_batch_bytes };
         let mut append_count = 0;
         let mut bytes = 0;
         for append in &self.queued {
-            if bytes >= self.next_batch_bytes {
+            if bytes >= bytes_max {
                 break;
             }
             append_count += 1;
             bytes += append.stored_bytes();
         }
         if bytes > 0 {
-            self.next_batch_bytes = BATCH_BYTES_MAX;
+            let other_part_bytes =
+                self.queued_bytes.min(self.next_batch_bytes).saturating_sub(bytes);
+            self.next_batch_bytes =
+                if other_part_bytes > 0 { other_part_bytes } else { BATCH_BYTES_MAX };
+            self.splits_next_batch = false;
         }
         self.queued_bytes -= bytes;
         self.queued.drain(..append_count).collect()

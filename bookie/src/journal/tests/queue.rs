@@ -37,7 +37,12 @@ async fn a_small_batch_is_made_once_and_each_batch_has_its_own_time() {
     for token in 0..5 {
         appender.push(append(b"record", token));
     }
-    for append_count in [1, 4] {
+    // These arrive while the small batch is written.
+    tokio::time::sleep(DELAY).await;
+    for token in 5..7 {
+        appender.push(append(b"record", token));
+    }
+    for append_count in [1, 4, 2] {
         let batch = completions.next().await.unwrap().unwrap();
         assert_eq!(batch.appends.len(), append_count);
         assert_eq!(batch.took, 2 * DELAY);
