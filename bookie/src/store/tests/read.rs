@@ -91,6 +91,9 @@ async fn long_batches_are_cached_only_while_there_are_readers() {
 #[tokio::test(start_paused = true)]
 async fn queries_of_the_index_take_a_bounded_number_of_threads() {
     let world = World::new().await;
+    // Only a ledger below the highest one of the index needs a query.
+    world.add(&writer(1), &entry(1000, 0, "a")).await.unwrap();
+    world.store.checkpoint().await.unwrap();
     let executor = Executor::Delayed(|| Duration::from_millis(500));
     let store = Store { executor, ..world.store.clone() };
     let start = tokio::time::Instant::now();

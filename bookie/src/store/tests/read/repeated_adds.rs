@@ -31,6 +31,7 @@ async fn restart_slow(world: World) -> World {
     let (executor, metrics) = (Executor::Delayed(next_delay), DirectoryMetrics::none());
     let opening = Store::open(disk.clone(), JOURNAL, executor, memory, no_ledger_ids(), metrics);
     let (store, report, task) = opening.await.unwrap();
+    store.rebuilt().await.unwrap();
     store.checkpoint().await.unwrap();
     for id in [7, 8] {
         store.locate(ledger(id), (0..2000).map(EntryId::new).collect()).await.unwrap();
