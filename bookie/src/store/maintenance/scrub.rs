@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two verifications of a journal file.
 const ROUND: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The same for a file with corrupt entries. That finds the entries which reads have missed or which could not be named,
-/// and forgets those that were repaired. The time doubles while their number stays the same.
+/// and forgets those that were repaired. The time doubles while all have names, and their number stays the same.
 const CORRUPT_ROUND: Duration = Duration::from_secs(300);
 /// How often the scrub requests a checkpoint. It knows only the journal files that the index has, and a quiet bookie
 /// makes no checkpoints on its own.
@@ -212,6 +212,7 @@ impl Scrub {
         let Some(corruption) = self.read(file, end).await? else { return Ok(false) };
         if corruption.is_empty() {
             self.store.corruption.lock().remove(&file);
+            self.reported.remove(&file);
             self.store.set_verified(file, self.now_ms()).await?;
         } else {
             if file == growing {
@@ -220,8 +221,13 @@ impl Scrub {
             }
             self.report(file, corruption).await?;
             let count = self.store.corruption.count(file);
+            // Entries without a name get one only in a later round, after others were repaired.
+            let has_unnamed =
+                self.store.corruption.lock().get(&file).is_some_and(|it| it.unnamed > 0);
             let round = match self.reported.get(&file) {
-                Some(&(earlier_count, round)) if earlier_count == count => ROUND.min(2 * round),
+                Some(&(earlier_count, round)) if earlier_count == count && !has_unnamed => {
+                    ROUND.min(2 * round)
+                }
                 _ => CORRUPT_ROUND,
             };
             self.reported.insert(file, (count, round));
