@@ -177,26 +177,35 @@ impl<'a> Responder<'a> {
                 ShortLookup::Declined => declined.push(request),
             }
             if group_bytes >= GROUP_BYTES {
-                self.read(store, group.split_off(0), group_bytes).await;
+                declined.extend(self.read(store, group.split_off(0), group_bytes).await);
                 group_bytes = 0;
                 let_others_run().await;
             }
         }
         if !group.is_empty() {
-            self.read(store, group, group_bytes).await;
+            declined.extend(self.read(store, group, group_bytes).await);
         }
         self.decline(declined).await;
         not_cached
     }
 
-    /// Sends the entries that are in memory, and starts the jobs for the others.
-    async fn read(&self, store: usize, group: Vec<(Request<'a>, Vec<LocatedRun>)>, bytes: usize) {
+    /// Sends the entries that are in memory, and starts the jobs for the others. Returns the requests to decline.
+    async fn read(
+        &self,
+        store: usize,
+        group: Vec<(Request<'a>, Vec<LocatedRun>)>,
+        bytes: usize,
+    ) -> Vec<Request<'a>> {
         // A read that has begun holds up those of other clients. So all waits for this client come before it, or after.
         let reservation = Arc::new(self.outbox.memory.reserve(false, |_| (1, bytes)).await);
         let mut ready = Vec::with_capacity(group.len());
         let mut fetching = Vec::new();
+        let mut declined = Vec::new();
         for (request, runs) in group {
-            let read = self.store(store).begin_short(&request.read, runs);
+            let Some(read) = self.store(store).begin_short(&request.read, runs) else {
+                declined.push(request);
+                continue;
+            };
             match read.awaited() {
                 Awaited::Nothing => ready.push((request, read)),
                 Awaited::Fetch => fetching.push((request, read)),
@@ -211,6 +220,7 @@ impl<'a> Responder<'a> {
         if !ready.is_empty() {
             self.outbox.send_reserved(self.encode(store, ready).await, &reservation).await;
         }
+        declined
     }
 
     /// Finishes some reads, and returns the frames of their responses.

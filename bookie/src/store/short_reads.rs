@@ -111,7 +111,15 @@ impl Store {
     }
 
     /// Reads the records of a request as far as they are in memory, and begins to fetch the others.
-    pub(crate) fn begin_short(&self, request: &ShortRead, runs: Vec<LocatedRun>) -> PendingRead {
+    ///
+    /// Declines if no fetch has begun, and the records need many accesses. For example, 40 scattered records take one
+    /// thread 120 ms on a volume with a latency of 3 ms. The client would call the bookie late, and have a range read
+    /// repeat the accesses. A range read makes them concurrently, and reports its progress.
+    pub(crate) fn begin_short(
+        &self,
+        request: &ShortRead,
+        runs: Vec<LocatedRun>,
+    ) -> Option<PendingRead> {
         let began = Instant::now();
         let is_filtered = request.stripes != Stripes::ALL;
         let options = ReadOptions { is_urgent: false, keeps_runs: true, is_filtered };
@@ -131,10 +139,17 @@ impl Store {
             self.reader.try_read_unverified(records.into_iter().zip(needed_bytes))
         };
         let mut read = PendingRead { ledger, options, runs, excerpts, attempt, parts: None, began };
-        if read.attempt.begun_count() == 0 {
-            read.verify_excerpts();
+        if read.attempt.begun_count() > 0 {
+            return Some(read);
         }
-        read
+        read.verify_excerpts();
+        if matches!(read.awaited(), Awaited::Admission) {
+            let unread = records_of(&read.runs[read.attempt.payloads.len()..]);
+            if self.reader.job_len(&unread) < unread.len() {
+                return None;
+            }
+        }
+        Some(read)
     }
 
     /// Waits with one thread for the records that the system is fetching for some reads.

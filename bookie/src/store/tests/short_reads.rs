@@ -35,7 +35,7 @@ impl World {
         else {
             panic!("the store has declined")
         };
-        let read = self.store.begin_short(&request, runs);
+        let read = self.store.begin_short(&request, runs).expect("the store has declined");
         let headroom = read.options.headroom();
         let mut entries = Vec::new();
         let parts = match read.awaited() {
