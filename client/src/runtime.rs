@@ -1,7 +1,7 @@
 //! The runtime in which a client was connected. Its tasks and timers run there, whichever thread calls the client.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::thread;
@@ -66,10 +66,11 @@ impl ClientRuntime {
 
     /// Like [`run`](Self::run), but in a task of its own, which continues while the caller does not poll. Dropping the
     /// future aborts it.
-    pub(crate) async fn run_in_task<T: Send + 'static>(
+    pub(crate) fn run_in_task<T: Send + 'static>(
         &self,
         call: impl Future<Output = Result<T, Error>> + Send + 'static,
-    ) -> Result<T, Error> {
+    ) -> impl Future<Output = Result<T, Error>> {
+        let call = Box::pin(call);
         self.run(async {
             let (mut sender, outcome) = oneshot::channel();
             let task = async move {
@@ -87,7 +88,6 @@ impl ClientRuntime {
             // The channel closes without a result if the task is dropped, as at the end of the runtime.
             outcome.await.map_err(|_| Error::RuntimeEnded { begun: true })?
         })
-        .await
     }
 
     /// Ends all calls and tasks, as the end of the runtime would, and then runs a last task to completion.
@@ -110,11 +110,19 @@ impl ClientRuntime {
 
     /// Runs a call whose tasks and timers belong to the runtime. Fails as soon as that has ended: then nothing
     /// would wake the call.
-    pub(crate) async fn run<T>(
+    ///
+    /// This is no `async fn`, because that would keep room for the unboxed call in each caller's future.
+    pub(crate) fn run<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        self.run_boxed(Box::pin(call))
+    }
+
+    async fn run_boxed<T>(
+        &self,
+        mut call: Pin<Box<impl Future<Output = Result<T, Error>>>>,
     ) -> Result<T, Error> {
-        let mut call = Box::pin(call);
         let mut running = self.running.clone();
         let mut runtime_ended = pin!(running.changed());
         // The error tells the caller whether the call was ever polled, and so may have had an effect.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt;
 use inkfast::{Budgets, Bytes, Client, Config, Deadlines, Identity, Role};
 use inkfast_archive::Archive;
 use tokio::runtime::{Handle, Runtime};
@@ -61,10 +62,8 @@ impl Threads {
     /// Starts a call. The runtime lives at least until it has finished, or is freed.
     pub(crate) fn call(self: &Arc<Self>, work: impl Work) -> Arc<Call> {
         let threads = Arc::clone(self);
-        Call::start(&self.handle, async move {
-            let _threads = threads;
-            work.await
-        })
+        // An async block would have room for the work twice.
+        Call::start(&self.handle, work.inspect(move |_| drop(threads)))
     }
 }
 
