@@ -67,10 +67,16 @@ public final class ReadAhead<T> {
         boolean isNewWindow = false;
         synchronized (ledgers) {
             reads = readsOf(ledger);
+            if (reads.window != null && hasExpired(reads)) {
+                reads.window = null;
+            }
             window = reads.window;
-            if (window == null || first < window.first() || end > window.end() || hasExpired(reads)) {
+            if (window == null || first < window.first() || end > window.end()) {
                 window = planWindow(reads, first, end, confirmedEnd);
                 isNewWindow = window != null;
+            }
+            // A read that gets no window may be of a second subscription, and must not take away the first one's.
+            if (isNewWindow) {
                 reads.window = window;
             }
             reads.end = end;

@@ -59,6 +59,16 @@ public class ReadAheadTest {
     }
 
     @Test
+    public void aSecondSubscriptionLeavesTheWindowAlone() {
+        readEach(20, 22);
+        fetched.clear();
+        // The fetch of entry 10 takes no time, so the window does not expire.
+        now -= TimeUnit.SECONDS.toNanos(2);
+        readEach(10, 24);
+        assertEquals(fetched, List.of("10-11"));
+    }
+
+    @Test
     public void otherReadsFetchOnlyTheirOwnEntries() {
         readEach(10, 11, 60, 58);
         read(1, 60, 100);
