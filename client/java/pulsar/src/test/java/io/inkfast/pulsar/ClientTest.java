@@ -7,6 +7,7 @@ import static org.testng.Assert.expectThrows;
 
 import io.inkfast.Client;
 import io.inkfast.Config;
+import io.inkfast.InkfastException;
 import io.inkfast.LedgerOptions;
 import io.inkfast.LedgerState;
 import io.inkfast.LedgerWriter;
@@ -127,6 +128,32 @@ public final class ClientTest {
         handle.close();
         assertTrue(appends.stream().allMatch(CompletableFuture::isCompletedExceptionally));
         assertEquals(List.of(handle.isClosed(), handle.getLength(), handle.getLastAddConfirmed()), List.of(true, 0L, -1L));
+    }
+
+    /** Pulsar would repeat the entry in the next ledger, and a later recovery might keep the original too. */
+    public void aCloseWithAnAppendInFlightOutlastsAnOutageOfTheMetastore() throws Exception {
+        Duration deadline = Duration.ofSeconds(1);
+        LedgerHandle handle = create(connect("own", it -> it.withDeadline(Config.Deadline.CLOSE, deadline)));
+        Config patient = Config.fromFile(cluster.configFile()).withDeadline(Config.Deadline.METASTORE, deadline.multipliedBy(3));
+        try (Client witness = Client.connect(patient)) {
+            CompletableFuture<Void> close;
+            signalCluster("-STOP");
+            try {
+                handle.appendAsync(ENTRY);
+                close = handle.closeAsync();
+                expectThrows(InkfastException.class, witness::listLogs);
+                assertFalse(close.isDone());
+            } finally {
+                signalCluster("-CONT");
+            }
+            close.get();
+        }
+    }
+
+    /** The cluster is the only child of this process. */
+    private static void signalCluster(String signal) throws Exception {
+        ProcessHandle process = ProcessHandle.current().children().findFirst().orElseThrow();
+        assertEquals(new ProcessBuilder("sh", "-c", "kill " + signal + " " + process.pid()).start().waitFor(), 0);
     }
 
     public void theLedgerOfAnotherIsNotReadFencedOrDeleted() throws Exception {

@@ -133,7 +133,7 @@ class InkfastWritingHandle extends InkfastLedgerHandle {
                         ? Code.LedgerClosedException
                         : InkfastErrors.convert(cause, client.isClosed()).getCode();
                 closing = new CompletableFuture<>();
-                closeLedger(code, cause != null);
+                closeLedger(code, cause != null || !sent.isEmpty());
             }
             return closing;
         }
@@ -141,7 +141,8 @@ class InkfastWritingHandle extends InkfastLedgerHandle {
 
     /**
      * After a failed append, the close outlasts any outage of the metastore: Pulsar's recovery would fail too, and Pulsar 4
-     * then never frees the buffers of its pending entries.
+     * then never frees the buffers of its pending entries. So does a close with appends in flight, as at a rollover by
+     * time: Pulsar would repeat them in the next ledger, and a later recovery might keep the originals too.
      */
     private void closeLedger(int code, boolean continuesAfterTimeout) {
         writer.closeAtLastAddConfirmedAsync().whenCompleteAsync((last, error) -> {
