@@ -17,6 +17,7 @@ import org.apache.bookkeeper.client.AsyncCallback.IsClosedCallback;
 import org.apache.bookkeeper.client.AsyncCallback.OpenCallback;
 import org.apache.bookkeeper.client.api.CreateBuilder;
 import org.apache.bookkeeper.client.api.DeleteBuilder;
+import org.apache.bookkeeper.client.api.LedgerEntries;
 import org.apache.bookkeeper.client.api.LedgerMetadata;
 import org.apache.bookkeeper.client.api.OpenBuilder;
 import org.apache.bookkeeper.client.api.ReadHandle;
@@ -53,7 +54,8 @@ public class InkfastBookKeeper extends BookKeeper {
 
     /** Creates a ledger. The request's ordering key chooses the thread of its callbacks, and may be null. */
     final CompletableFuture<LedgerHandle> create(InkfastBuilders.Create request) {
-        return call(thread(0, request.orderingKey()), () -> startCreation(request));
+        return call(thread(0, request.orderingKey()),
+                () -> startCreation(request).exceptionallyCompose(InkfastErrors::withoutTimeout));
     }
 
     /** The methods that start an operation choose its store. Their futures may end in any thread, with any error. */
@@ -103,10 +105,14 @@ public class InkfastBookKeeper extends BookKeeper {
         CompletableFuture<T> result = new CompletableFuture<>();
         CompletableFuture.completedFuture(null).thenCompose(start -> operation.get()).whenComplete((value, error) ->
                 thread.execute(() -> {
-                    if (error == null) {
-                        result.complete(value);
-                    } else {
+                    if (error != null) {
                         result.completeExceptionally(InkfastErrors.convert(error, isClosed));
+                        return;
+                    }
+                    boolean isDelivered = result.complete(value);
+                    // The caller has cancelled its read, so nobody else would release the direct buffers.
+                    if (!isDelivered && value instanceof LedgerEntries entries) {
+                        entries.close();
                     }
                 }));
         return result;

@@ -94,6 +94,20 @@ final class InkfastErrors {
         return Code.UnexpectedConditionException;
     }
 
+    /**
+     * Passes on the error of a creation. Pulsar 4.0.7 reports its own deadline for a creation with the code of a timeout,
+     * and would process a late result with that code a second time.
+     */
+    static <T> CompletableFuture<T> withoutTimeout(Throwable wrapped) {
+        Throwable error = cause(wrapped);
+        int code = error instanceof BKException converted ? converted.getCode() : code(error);
+        if (code != Code.TimeoutException) {
+            return CompletableFuture.failedFuture(error);
+        }
+        warn(Code.MetaStoreException, error);
+        return failed(Code.MetaStoreException);
+    }
+
     static <T> CompletableFuture<T> failed(int code) {
         return CompletableFuture.failedFuture(BKException.create(code));
     }
