@@ -21,6 +21,7 @@ import org.apache.bookkeeper.client.OldBookKeeper;
 import org.apache.bookkeeper.stats.NullStatsLogger;
 import org.apache.pulsar.broker.ServiceConfiguration;
 import org.apache.pulsar.metadata.api.GetResult;
+import org.apache.pulsar.metadata.api.MetadataStoreConfig;
 import org.apache.pulsar.metadata.api.extended.MetadataStoreExtended;
 
 /** The operator's steps of a move from BookKeeper. Each is safe to repeat, and refuses with a {@link ClaimException}. */
@@ -177,10 +178,31 @@ final class Move {
         } else {
             complete(acceptsLoss);
         }
+        if (conf.isBookkeeperMetadataStoreSeparated()) {
+            lockSeparateStore(stored.initial());
+        }
         brokers.forgetAll();
         out.println("the brokers do not use BookKeeper");
         if (conf.isBookkeeperMetadataStoreSeparated()) {
             out.println("now remove bookkeeperMetadataServiceUri from all brokers, which no longer start with it");
+        }
+    }
+
+    /** A broker with its old {@code broker.conf} looks for bookies only in BookKeeper's own store, so that needs a guard too. */
+    private void lockSeparateStore(Claim claim) throws Exception {
+        BookKeeperStore location = BookKeeperStore.of(conf.getBookkeeperMetadataStoreUrl());
+        String guard = location.root() + StoredClaim.GUARD;
+        try (MetadataStoreExtended opened = MetadataStoreExtended.create(location.url(), MetadataStoreConfig.builder().build())) {
+            Metadata separate = new Metadata(opened);
+            if (await(separate.read(guard)).isPresent()) {
+                // BookKeeper's client no longer starts, so the mark cannot be checked again.
+                return;
+            }
+            // With a wrong setting, the guard would stop a cluster that others use.
+            try (OldBookKeeper old = connectOld()) {
+                await(old.requireMarked(claim));
+            }
+            await(separate.writeIf(guard, new byte[0], Metadata.ABSENT));
         }
     }
 
@@ -199,7 +221,7 @@ final class Move {
                 return claim.withPhase(Phase.COMPLETE);
             }));
             stored.lockOutBookKeeper();
-            // That lock is in Pulsar's store. With a store of its own, BookKeeper has only the placeholders.
+            // A separate store is not locked yet, and its lock needs the mark.
             if (!conf.isBookkeeperMetadataStoreSeparated()) {
                 old.removePlaceholders(stored.initial());
             }

@@ -17,9 +17,8 @@ import org.apache.pulsar.metadata.api.MetadataStore;
  * step of the operator needs no restart, and holds also for a broker that was frozen meanwhile.
  */
 public final class StoredClaim {
-    /** BookKeeper's client refuses to start beside this bookie, and shows its name, which is not a valid id. */
-    private static final String GUARD =
-            "/ledgers/available/the ledgers are in Inkfast, so set managedLedgerStorageClassName";
+    /** BookKeeper's client refuses to start with this bookie below its root, and shows the name, which is not a valid id. */
+    static final String GUARD = "/available/the ledgers are in Inkfast, so set managedLedgerStorageClassName";
     /** The folders that have children once there may be ledgers. */
     private static final List<String> SIGNS_OF_LEDGERS = List.of("/managed-ledgers", "/schemas", "/ledgers/cookies");
     /** An update fails only because another has succeeded, and brokers update the claim seldom. */
@@ -82,7 +81,7 @@ public final class StoredClaim {
 
     /** Keeps brokers without the jar from starting, and BookKeeper's tools too. */
     void lockOutBookKeeper() {
-        await(metadata.writeIf(GUARD, new byte[0], Metadata.ABSENT));
+        await(metadata.writeIf(BookKeeperStore.DEFAULT_ROOT + GUARD, new byte[0], Metadata.ABSENT));
     }
 
     /** Returns the claim as it was at the start. Only its phase and its reservation can be outdated. */

@@ -37,8 +37,13 @@ public final class Fixtures {
     }
 
     static MetadataStoreExtended newStore() {
+        return openStore("memory:local");
+    }
+
+    /** Opens a metadata store. All stores in memory with the same name, except `local`, share their nodes. */
+    static MetadataStoreExtended openStore(String url) {
         try {
-            return MetadataStoreExtended.create("memory:local", MetadataStoreConfig.builder().build());
+            return MetadataStoreExtended.create(url, MetadataStoreConfig.builder().build());
         } catch (MetadataStoreException error) {
             throw new IllegalStateException(error);
         }

@@ -16,6 +16,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import org.apache.bookkeeper.client.BKException.Code;
 import org.apache.bookkeeper.client.BookKeeper;
@@ -149,6 +150,33 @@ public final class MoveTest {
         // With this setting, the lock would not stop a broker that loses its jar.
         conf.setBookkeeperMetadataServiceUri("metadata-store:memory:other");
         assertRefused("remove bookkeeperMetadataServiceUri", this::startBroker);
+    }
+
+    public void theLastStepAlsoLocksASeparateStoreOfBookKeeper() throws Exception {
+        String url = "memory:" + UUID.randomUUID();
+        OneBookie separate = closeLater(new OneBookie(closeLater(Fixtures.openStore(url))));
+        conf.setBookkeeperMetadataServiceUri("metadata-store:" + url);
+        begin();
+        step("switch");
+        separate.close();
+        step("finish-move");
+        assertRefused("MetaStoreException", this::startStockBroker);
+        step("finish-move");
+
+        // A repetition with a wrong setting must not lock a cluster that others use.
+        String otherUrl = "memory:" + UUID.randomUUID();
+        closeLater(new OneBookie(closeLater(Fixtures.openStore(otherUrl))));
+        conf.setBookkeeperMetadataServiceUri("metadata-store:" + otherUrl);
+        assertRefused("correct bookkeeperMetadataServiceUri", () -> step("finish-move"));
+        startStockBroker().close();
+    }
+
+    public void aSeparateStoreIsFoundWhereItsDriverLooks() {
+        assertEquals(BookKeeperStore.of("zk+hierarchical://a:2181;b:2181/bk/ledgers"),
+                new BookKeeperStore("zk:a:2181,b:2181", "/bk/ledgers"));
+        assertEquals(BookKeeperStore.of("metadata-store:zk:a:2181;b:2181/bk?batchingEnabled=false"),
+                new BookKeeperStore("zk:a:2181,b:2181/bk", "/ledgers"));
+        assertRefused("shut that store down", () -> BookKeeperStore.of("etcd://a:2379/ledgers"));
     }
 
     public void aBrokerWithoutTheJarCannotLoadATopicThatHasReachedInkfast() throws Exception {
