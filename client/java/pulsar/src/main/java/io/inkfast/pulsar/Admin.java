@@ -1,14 +1,10 @@
 package io.inkfast.pulsar;
 
-import static io.inkfast.pulsar.Metadata.await;
-
-import io.inkfast.Client;
 import java.io.PrintStream;
 import java.util.List;
 import java.util.concurrent.CompletionException;
 import org.apache.pulsar.broker.ServiceConfiguration;
 import org.apache.pulsar.common.configuration.PulsarConfigurationLoader;
-import org.apache.pulsar.metadata.api.GetResult;
 import org.apache.pulsar.metadata.api.MetadataStoreConfig;
 import org.apache.pulsar.metadata.api.extended.MetadataStoreExtended;
 
@@ -71,7 +67,7 @@ public final class Admin {
     private static Step parse(List<String> words) {
         String line = String.join(" ", words);
         if (line.matches("replace-cluster --accept-loss \\d{1,16}")) {
-            return (conf, store, out) -> replaceCluster(conf, store, out, Long.parseLong(words.getLast()));
+            return (conf, store, out) -> new Replacement(conf, store, out).run(Long.parseLong(words.getLast()));
         }
         return switch (line) {
             case "status" -> (conf, store, out) -> new Move(conf, store, out).printStatus();
@@ -81,38 +77,8 @@ public final class Admin {
             case "copy-schemas" -> (conf, store, out) -> new Move(conf, store, out).copySchemas();
             case "finish-move" -> (conf, store, out) -> new Move(conf, store, out).finish(false);
             case "finish-move --accept-loss" -> (conf, store, out) -> new Move(conf, store, out).finish(true);
-            case "replace-cluster --accept-loss" -> (conf, store, out) -> replaceCluster(conf, store, out, Claim.UNKNOWN);
+            case "replace-cluster --accept-loss" -> (conf, store, out) -> new Replacement(conf, store, out).run(Claim.UNKNOWN);
             default -> throw new UsageException();
         };
-    }
-
-    /** {@code statedEnd} is the operator's word on the lost cluster's ids, which a claim of release 0.1.8 needs. */
-    private static void replaceCluster(ServiceConfiguration conf, MetadataStoreExtended store, PrintStream out,
-            long statedEnd) {
-        Metadata metadata = new Metadata(store);
-        GetResult stored = await(metadata.read(Claim.PATH))
-                .orElseThrow(() -> new ClaimException("Pulsar has no Inkfast cluster that could be replaced"));
-        // An operator may have tried an edit first.
-        Claim lost = Claim.decodeEvenIfEdited(stored.getValue());
-        String namespace = Settings.namespace(conf);
-        lost.requireLocation(lost.cluster(), namespace);
-        try (Client client = Client.connect(Settings.clientConfig(conf))) {
-            // Whatever the claim says, a cluster that has Pulsar's ledgers is not a new one.
-            if (OwnLedgers.existIn(client, lost)) {
-                throw new ClaimException("the cluster " + client.clusterId() + " has ledgers of this Pulsar cluster, so it "
-                        + "cannot replace a lost one: point inkfastConfig at the new cluster");
-            }
-            List<String> running = new Brokers(metadata).running();
-            if (!running.isEmpty()) {
-                throw new ClaimException("stop these brokers first: " + String.join(", ", running));
-            }
-            Claim claim = lost.withReservedEnd(Math.max(lost.reservedEnd(), statedEnd))
-                    .replacedBy(client.clusterId(), Settings.issueId(client, namespace));
-            if (!await(metadata.writeIf(Claim.PATH, claim.encode(), stored.getStat().getVersion()))) {
-                throw new ClaimException(Claim.PATH + " has changed meanwhile: stop all brokers, and repeat the step");
-            }
-            out.println("Pulsar uses the cluster " + claim.cluster() + ", and its earlier ledgers in Inkfast are lost: set "
-                    + "autoSkipNonRecoverableData=true, and start the brokers");
-        }
     }
 }

@@ -49,6 +49,20 @@ record Metadata(MetadataStore store) {
         return paths;
     }
 
+    /** Returns the nodes below a folder that have data, such as topics, without the nodes below these, such as cursors. */
+    List<String> highestWithData(String folder) {
+        List<String> paths = new ArrayList<>();
+        for (String child : children(folder)) {
+            String path = folder + "/" + child;
+            if (await(read(path)).filter(node -> node.getValue().length > 0).isPresent()) {
+                paths.add(path);
+            } else {
+                paths.addAll(highestWithData(path));
+            }
+        }
+        return paths;
+    }
+
     static <T> T await(CompletableFuture<T> future) {
         return withDeadline(future).join();
     }

@@ -11,10 +11,12 @@ import static io.inkfast.pulsar.Fixtures.write;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.testng.Assert.assertEquals;
 import static org.testng.Assert.assertTrue;
+import static org.testng.Assert.expectThrows;
 
 import io.inkfast.Client;
 import io.inkfast.LedgerOptions;
 import io.inkfast.TestCluster;
+import java.io.IOException;
 import java.util.List;
 import java.util.Optional;
 import org.apache.bookkeeper.client.BKException.Code;
@@ -95,6 +97,24 @@ public final class LostClusterTest {
                 assertRefused("leads to the cluster", () -> startBroker(conf(lost), store));
             }
         }
+    }
+
+    public void anInterruptedStepStartsNoBrokerAndItsRepetitionReportsTheEarlierRetention() throws Exception {
+        put("/managed-ledgers/shop/eu/persistent/__change_events", "its ledgers");
+        put("/managed-ledgers/shop/us/persistent/__change_events", "its ledgers");
+        raiseIdsAsAdvised(fresh, () -> step(conf(fresh), store, REPLACE));
+        assertRefused("correct configurationMetadataStoreUrl", () -> step(conf(fresh), store, REPLACE));
+
+        put("/admin/policies/shop/eu", "{\"retention_policies\":{\"retentionTimeInMinutes\":60,\"retentionSizeInMB\":5}}");
+        put("/admin/policies/shop/us", "{");
+        expectThrows(IOException.class, () -> step(conf(fresh), store, REPLACE));
+        assertRefused("replace-cluster", () -> startBroker(conf(fresh), store));
+
+        put("/admin/policies/shop/us", "{}");
+        String output = step(conf(fresh), store, REPLACE);
+        assertTrue(output.contains("shop/eu is now infinite, and was 60 minutes and 5 MB\n"), output);
+        assertTrue(output.contains("shop/us is now infinite, and was the brokers' default\n"), output);
+        assertTrue(output.contains("cannot parse /managed-ledgers/public/default/persistent/payroll"), output);
     }
 
     public void anEditedClaimStartsNoBrokerUntilTheClusterIsReplaced() throws Exception {

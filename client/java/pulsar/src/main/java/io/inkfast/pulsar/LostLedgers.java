@@ -1,0 +1,168 @@
+package io.inkfast.pulsar;
+
+import com.google.protobuf.ByteString;
+import com.google.protobuf.UnknownFieldSet;
+import io.netty.buffer.ByteBuf;
+import io.netty.buffer.ByteBufUtil;
+import io.netty.buffer.Unpooled;
+import java.io.IOException;
+import java.nio.ByteBuffer;
+import java.util.ArrayList;
+import java.util.List;
+import org.apache.pulsar.common.api.proto.CompressionType;
+import org.apache.pulsar.common.compression.CompressionCodec;
+import org.apache.pulsar.common.compression.CompressionCodecProvider;
+
+/**
+ * Decides, without I/O, how a node of Pulsar's metadata must change so that it names no ledger of a lost cluster. A node
+ * that needs no change keeps its bytes.
+ *
+ * <p>The nodes are edited by their field numbers, because Pulsar 4 and 5 have different classes for them. Each constant
+ * is named after a message of Pulsar, and then after its field.
+ *
+ * @param claim the claim on the new cluster
+ */
+record LostLedgers(Claim claim) {
+    private static final int TOPIC_LEDGERS = 1;
+    private static final int LEDGER_ID = 1;
+    private static final int LEDGER_OFFLOAD = 5;
+    private static final int OFFLOAD_IS_COMPLETE = 3;
+    private static final int OFFLOAD_IS_ORIGINAL_DELETED = 4;
+    private static final int CURSOR_NUMBER_PROPERTIES = 5;
+    private static final int CURSOR_TEXT_PROPERTIES = 8;
+    private static final int PROPERTY_NAME = 1;
+    private static final int PROPERTY_VALUE = 2;
+    private static final int SCHEMA_VERSIONS = 2;
+    private static final int VERSION_POSITION = 2;
+    private static final int POSITION_LEDGER = 1;
+    private static final int HEADER_CODEC = 1;
+    private static final int HEADER_PLAIN_SIZE = 2;
+
+    private static final String COMPACTED_LEDGER = "CompactedTopicLedger";
+    private static final String DELAYED_BUCKET_PREFIX = "#pulsar.internal.delayed.bucket";
+    /** A compressed node consists of this number, the size of a header, the header, and the compressed message. */
+    private static final short COMPRESSED = 0x4778;
+
+    private interface Edit {
+        UnknownFieldSet apply(UnknownFieldSet message) throws IOException;
+    }
+
+    /**
+     * Returns a topic's node without its lost ledgers. Pulsar could skip them for a consumer, but fails at them when a
+     * reader asks for the last message, which it does itself for the topic with a namespace's policies.
+     *
+     * <p>Suppose that a topic has the lost ledgers 5, 6 and 7, and that 5 is offloaded. Ledger 5 stays, and its original
+     * is marked as deleted, so that even the read priority {@code bookkeeper-first} reads it from tiered storage. Ledger 6
+     * is removed. Ledger 7 stays, because Pulsar opens the last ledger of a topic in the store, and forgets it if it is
+     * missing. Without 7, it would forget 5.
+     */
+    byte[] removeFromTopic(byte[] node) throws IOException {
+        return editNode(node, topic -> {
+            List<UnknownFieldSet> ledgers = messages(topic, TOPIC_LEDGERS);
+            // After an offload, Pulsar stores the ledgers in the order of a hash table.
+            long last = ledgers.stream().mapToLong(ledger -> number(ledger, LEDGER_ID)).max().orElse(-1);
+            List<UnknownFieldSet> kept = new ArrayList<>();
+            for (UnknownFieldSet ledger : ledgers) {
+                long id = number(ledger, LEDGER_ID);
+                List<UnknownFieldSet> offload = messages(ledger, LEDGER_OFFLOAD);
+                if (id == last || !isLost(id)) {
+                    kept.add(ledger);
+                } else if (!offload.isEmpty() && number(offload.getFirst(), OFFLOAD_IS_COMPLETE) == 1) {
+                    UnknownFieldSet marked = withNumber(offload.getFirst(), OFFLOAD_IS_ORIGINAL_DELETED, 1);
+                    kept.add(withMessages(ledger, LEDGER_OFFLOAD, List.of(marked)));
+                }
+            }
+            return withMessages(topic, TOPIC_LEDGERS, kept);
+        });
+    }
+
+    /**
+     * Returns a cursor's node without the properties that name a lost compacted ledger, or a lost snapshot of delayed
+     * messages. The position stays, because it may be all that retains the topic's offloaded ledgers.
+     */
+    byte[] removeFromCursor(byte[] node) throws IOException {
+        return editNode(node, cursor -> {
+            List<UnknownFieldSet> numbers = messages(cursor, CURSOR_NUMBER_PROPERTIES);
+            numbers.removeIf(property ->
+                    text(property, PROPERTY_NAME).equals(COMPACTED_LEDGER) && isLost(number(property, PROPERTY_VALUE)));
+            List<UnknownFieldSet> texts = messages(cursor, CURSOR_TEXT_PROPERTIES);
+            texts.removeIf(property -> text(property, PROPERTY_NAME).startsWith(DELAYED_BUCKET_PREFIX)
+                    && isLost(Long.parseLong(text(property, PROPERTY_VALUE))));
+            return withMessages(withMessages(cursor, CURSOR_NUMBER_PROPERTIES, numbers), CURSOR_TEXT_PROPERTIES, texts);
+        });
+    }
+
+    /** Returns whether a schema's locator has versions, and all of them are lost. */
+    boolean includeAllOfSchema(byte[] locator) throws IOException {
+        List<UnknownFieldSet> versions = messages(UnknownFieldSet.parseFrom(locator), SCHEMA_VERSIONS);
+        for (UnknownFieldSet version : versions) {
+            if (!isLost(number(messages(version, VERSION_POSITION).getFirst(), POSITION_LEDGER))) {
+                return false;
+            }
+        }
+        return !versions.isEmpty();
+    }
+
+    private boolean isLost(long ledger) {
+        return claim.home(ledger) == Claim.Home.NOWHERE;
+    }
+
+    /** Edits the message in a node. A compressed node stays compressed, because it may not fit into the store otherwise. */
+    private static byte[] editNode(byte[] node, Edit edit) throws IOException {
+        ByteBuffer input = ByteBuffer.wrap(node);
+        if (node.length < Short.BYTES || input.getShort() != COMPRESSED) {
+            UnknownFieldSet before = UnknownFieldSet.parseFrom(node);
+            UnknownFieldSet after = edit.apply(before);
+            return after.equals(before) ? node : after.toByteArray();
+        }
+
+        UnknownFieldSet header = UnknownFieldSet.parseFrom(ByteString.copyFrom(input, input.getInt()));
+        CompressionCodec codec =
+                CompressionCodecProvider.getCompressionCodec(CompressionType.valueOf((int) number(header, HEADER_CODEC)));
+        byte[] plain = take(codec.decode(Unpooled.copiedBuffer(input), (int) number(header, HEADER_PLAIN_SIZE)));
+        UnknownFieldSet before = UnknownFieldSet.parseFrom(plain);
+        UnknownFieldSet after = edit.apply(before);
+        if (after.equals(before)) {
+            return node;
+        }
+        byte[] newHeader = withNumber(header, HEADER_PLAIN_SIZE, after.getSerializedSize()).toByteArray();
+        byte[] payload = take(codec.encode(Unpooled.wrappedBuffer(after.toByteArray())));
+        return ByteBuffer.allocate(Short.BYTES + Integer.BYTES + newHeader.length + payload.length)
+                .putShort(COMPRESSED).putInt(newHeader.length).put(newHeader).put(payload).array();
+    }
+
+    private static byte[] take(ByteBuf buffer) {
+        byte[] bytes = ByteBufUtil.getBytes(buffer);
+        buffer.release();
+        return bytes;
+    }
+
+    private static List<UnknownFieldSet> messages(UnknownFieldSet parent, int field) throws IOException {
+        List<UnknownFieldSet> messages = new ArrayList<>();
+        for (ByteString bytes : parent.getField(field).getLengthDelimitedList()) {
+            messages.add(UnknownFieldSet.parseFrom(bytes));
+        }
+        return messages;
+    }
+
+    /** Returns 0 for an absent field, as Protocol Buffers do. */
+    private static long number(UnknownFieldSet message, int field) {
+        return message.hasField(field) ? message.getField(field).getVarintList().getFirst() : 0;
+    }
+
+    private static String text(UnknownFieldSet message, int field) {
+        return message.getField(field).getLengthDelimitedList().getFirst().toStringUtf8();
+    }
+
+    private static UnknownFieldSet withMessages(UnknownFieldSet parent, int field, List<UnknownFieldSet> messages) {
+        UnknownFieldSet.Builder edited = parent.toBuilder().clearField(field);
+        for (UnknownFieldSet message : messages) {
+            edited.mergeLengthDelimitedField(field, message.toByteString());
+        }
+        return edited.build();
+    }
+
+    private static UnknownFieldSet withNumber(UnknownFieldSet message, int field, long value) {
+        return message.toBuilder().addField(field, UnknownFieldSet.Field.newBuilder().addVarint(value).build()).build();
+    }
+}
