@@ -139,7 +139,7 @@ async def run(supervisor: Supervisor, home: Path) -> None:
     (home / "other").mkdir()
     other = InkfastCluster(supervisor, home / "other", inkfast)
     await other.deploy(bookie_count=3)
-    settings = SETTINGS | await admit_pulsar(other) | {"autoSkipNonRecoverableData": "true"}
+    settings = SETTINGS | await admit_pulsar(other)
     await require_refusal(pulsar, settings, "inkfastConfig leads to the cluster")
 
     note("replacing the cluster, as after its loss")
