@@ -14,8 +14,8 @@ import java.util.function.ToIntFunction;
  * waits for it before it begins the next one.
  *
  * <p>For example, after entry 10 a subscription asks for entry 12. That read fetches a <i>window</i> of the entries 12 to
- * 111, which also serves the reads of 14, 16 and so on. If a window fails, each read within it fetches only its own
- * entries, so no error concerns an entry that was not requested.
+ * 111, which also serves the reads of 14, 16 and so on. The read of entry 62 begins to fetch the next window. If a window
+ * fails, each read within it fetches only its own entries, so no error concerns an entry that was not requested.
  *
  * @param <T> an entry
  */
@@ -33,20 +33,30 @@ public final class ReadAhead<T> {
     private static final int READS_PER_WINDOW_MIN = 4;
     /** A deletion or a revoked permission takes effect after this time. */
     private static final long WINDOW_AGE_MAX_NANOS = TimeUnit.SECONDS.toNanos(1);
-    /** This bounds the windows to 32 MiB. */
+    /** This bounds the windows to 64 MiB. */
     private static final int LEDGERS_MAX = 256;
 
-    private record Window<T>(long first, long end, CompletableFuture<List<T>> entries) {}
+    /** The lock of the map guards the fields that change. */
+    private static final class Window<T> {
+        final long first;
+        final long end;
+        final CompletableFuture<List<T>> entries = new CompletableFuture<>();
+        long arrivedAt;
+
+        Window(long first, long end) {
+            this.first = first;
+            this.end = end;
+        }
+    }
 
     /** The latest reads of one ledger. The lock of the map guards it. */
     private static final class Reads<T> {
         long end;
         /** The average size of the entries that were fetched last, or 0. */
         long entryBytes;
-        /** It may be null. */
+        /** The window that is being read, and the one that follows it. Both may be null. */
         Window<T> window;
-        /** When that window has arrived, if it has. */
-        long arrivedAt;
+        Window<T> next;
     }
 
     /** The ledger that was read last is the last one. */
@@ -64,39 +74,44 @@ public final class ReadAhead<T> {
     public CompletableFuture<List<T>> read(long ledger, long first, long end, long confirmedEnd, Source<T> source) {
         Reads<T> reads;
         Window<T> window;
-        boolean isNewWindow = false;
+        Window<T> planned;
         synchronized (ledgers) {
             reads = readsOf(ledger);
-            if (reads.window != null && hasExpired(reads)) {
-                reads.window = null;
+            if (serves(reads.next, first, end)) {
+                reads.window = reads.next;
+                reads.next = null;
             }
-            window = reads.window;
-            if (window == null || first < window.first() || end > window.end()) {
+            if (serves(reads.window, first, end)) {
+                window = reads.window;
+                planned = planNext(reads, first, end, confirmedEnd);
+            } else {
                 window = planWindow(reads, first, end, confirmedEnd);
-                isNewWindow = window != null;
-            }
-            // A read that gets no window may be of a second subscription, and must not take away the first one's.
-            if (isNewWindow) {
-                reads.window = window;
+                planned = window;
             }
             reads.end = end;
         }
 
+        if (planned != null) {
+            fill(planned, reads, source);
+        }
         if (window == null) {
             return fetch(reads, first, end, source);
         }
-        if (isNewWindow) {
-            fill(window, reads, source);
-        }
-        int offset = (int) (first - window.first());
-        return window.entries().thenApply(entries -> entries.subList(offset, offset + (int) (end - first)))
+        int offset = (int) (first - window.first);
+        return window.entries.thenApply(entries -> entries.subList(offset, offset + (int) (end - first)))
                 .exceptionallyCompose(error -> fetch(reads, first, end, source));
     }
 
     /** A window that has failed does not expire, so that the next reads do not wait for the same failure. */
-    private boolean hasExpired(Reads<T> reads) {
-        return reads.window.entries().state() == Future.State.SUCCESS
-                && nanoTime.getAsLong() - reads.arrivedAt > WINDOW_AGE_MAX_NANOS;
+    private boolean serves(Window<T> window, long first, long end) {
+        if (window == null || first < window.first || end > window.end) {
+            return false;
+        }
+        return !hasArrived(window) || nanoTime.getAsLong() - window.arrivedAt <= WINDOW_AGE_MAX_NANOS;
+    }
+
+    private boolean hasArrived(Window<T> window) {
+        return window.entries.state() == Future.State.SUCCESS;
     }
 
     private Reads<T> readsOf(long ledger) {
@@ -108,34 +123,58 @@ public final class ReadAhead<T> {
         return reads;
     }
 
-    /** Returns null unless a read follows the previous one after a small hole. */
+    /**
+     * Returns null unless a read follows the previous one after a small hole. Any other read may be of a second
+     * subscription, and leaves the first one's windows alone.
+     */
     private Window<T> planWindow(Reads<T> reads, long first, long end, long confirmedEnd) {
         if (reads.entryBytes == 0 || first <= reads.end || end >= confirmedEnd) {
             return null;
         }
-        long count = Math.min(WINDOW_ENTRIES_MAX, WINDOW_BYTES / reads.entryBytes);
+        long count = windowLength(reads);
         if (end - reads.end > count / READS_PER_WINDOW_MIN) {
             return null;
         }
-        return new Window<>(first, Math.min(first + count, confirmedEnd), new CompletableFuture<>());
+        reads.window = new Window<>(first, Math.min(first + count, confirmedEnd));
+        reads.next = null;
+        return reads.window;
+    }
+
+    /** Returns null unless a read is the first in the second half of its window, and more entries are confirmed. */
+    private Window<T> planNext(Reads<T> reads, long first, long end, long confirmedEnd) {
+        Window<T> window = reads.window;
+        boolean isInSecondHalf = first - window.first >= window.end - first;
+        // The windows overlap, so that a read of this length lies within one of them.
+        long nextFirst = window.end - (end - first - 1);
+        long nextEnd = Math.min(nextFirst + windowLength(reads), confirmedEnd);
+        if (reads.next != null || !isInSecondHalf || !hasArrived(window) || nextEnd <= window.end) {
+            return null;
+        }
+        reads.next = new Window<>(nextFirst, nextEnd);
+        return reads.next;
+    }
+
+    private long windowLength(Reads<T> reads) {
+        return Math.min(WINDOW_ENTRIES_MAX, WINDOW_BYTES / reads.entryBytes);
     }
 
     private void fill(Window<T> window, Reads<T> reads, Source<T> source) {
         // The source may also throw its error.
         CompletableFuture.completedFuture(null)
-                .thenCompose(start -> fetch(reads, window.first(), window.end(), source))
+                .thenCompose(start -> fetch(reads, window.first, window.end, source))
                 .whenComplete((entries, error) -> {
                     if (error != null) {
-                        window.entries().completeExceptionally(error);
+                        window.entries.completeExceptionally(error);
                         return;
                     }
                     synchronized (ledgers) {
-                        if (reads.window == window) {
-                            reads.arrivedAt = nanoTime.getAsLong();
-                            reads.window = bytesOf(entries) > 2 * WINDOW_BYTES ? null : window;
+                        window.arrivedAt = nanoTime.getAsLong();
+                        if (bytesOf(entries) > 2 * WINDOW_BYTES) {
+                            reads.window = null;
+                            reads.next = null;
                         }
                     }
-                    window.entries().complete(entries);
+                    window.entries.complete(entries);
                 });
     }
 

@@ -19,12 +19,14 @@ public class ReadAheadTest {
     private final List<String> fetched = new ArrayList<>();
     private ReadAhead<Long> readAhead;
     private long now;
+    private long fetchNanos;
     private int entryBytes;
     private long lostEntry;
 
     @BeforeMethod
     public void reset() {
         fetched.clear();
+        fetchNanos = TimeUnit.SECONDS.toNanos(2);
         entryBytes = 100;
         lostEntry = -1;
         readAhead = new ReadAhead<>(entry -> entryBytes, () -> now);
@@ -37,8 +39,7 @@ public class ReadAheadTest {
     private void read(long ledger, long first, long end) {
         List<Long> read = readAhead.read(ledger, first, end, CONFIRMED_END, (from, to) -> {
             fetched.add(from + "-" + to);
-            // Each fetch is slow.
-            now += TimeUnit.SECONDS.toNanos(2);
+            now += fetchNanos;
             boolean isLost = from <= lostEntry && lostEntry < to;
             return isLost
                     ? CompletableFuture.failedFuture(new IllegalStateException("lost"))
@@ -53,17 +54,26 @@ public class ReadAheadTest {
 
     @Test
     public void readsBetweenSmallHolesShareWindowsOfConfirmedEntries() {
-        readEach(LongStream.range(5, 75).map(it -> 2 * it).toArray());
+        fetchNanos = 0;
+        readEach(LongStream.range(5, 32).map(it -> 2 * it).toArray());
+        assertEquals(fetched, List.of("10-11", "12-112", "112-150"));
+        readEach(LongStream.range(32, 75).map(it -> 2 * it).toArray());
         read(2, 140, 141);
         assertEquals(fetched, List.of("10-11", "12-112", "112-150", "140-141"));
     }
 
     @Test
+    public void aReadAcrossTheEndOfAWindowLiesInTheNextOne() {
+        fetchNanos = 0;
+        LongStream.range(0, 18).forEach(step -> read(1, 8 * step, 8 * step + 7));
+        assertEquals(fetched, List.of("0-7", "8-108", "102-150"));
+    }
+
+    @Test
     public void aSecondSubscriptionLeavesTheWindowAlone() {
+        fetchNanos = 0;
         readEach(20, 22);
         fetched.clear();
-        // The fetch of entry 10 takes no time, so the window does not expire.
-        now -= TimeUnit.SECONDS.toNanos(2);
         readEach(10, 24);
         assertEquals(fetched, List.of("10-11"));
     }
