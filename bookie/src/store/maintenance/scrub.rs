@@ -231,6 +231,10 @@ impl Scrub {
                 _ => CORRUPT_ROUND,
             };
             self.reported.insert(file, (count, round));
+            if has_unnamed {
+                self.store.suspect_files.on_unnamed(file);
+                return Ok(true);
+            }
         }
         self.store.suspect_files.on_scrubbed(|number| number == file);
         Ok(true)

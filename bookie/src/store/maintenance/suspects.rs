@@ -1,8 +1,9 @@
-//! The journal files in which the start of a store has found corruption, until their entries are handed to the repair.
+//! The journal files with corruption whose extent is not known yet, until their entries are handed to the repair.
 //!
 //! Suppose that a file was truncated while the bookie was down. The index still has the lost entries, so each comparison
 //! finds their replicas complete. Only the [scrub](super::scrub) can name them. Until a repair has then been tried, the
-//! bookie reports a fault, so that nobody relies on its replicas.
+//! bookie reports a fault, so that nobody relies on its replicas. The same holds for a file with more corrupt entries than
+//! the scrub can name in one round.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +28,11 @@ impl SuspectFiles {
         self.0.lock().get(&file) == Some(&false)
     }
 
+    /// Notes that a file has corrupt entries that the scrub has only counted.
+    pub(super) fn on_unnamed(&self, file: JournalFileNumber) {
+        self.0.lock().insert(file, false);
+    }
+
     /// Notes that the store knows all corrupt entries of the files for which a condition holds.
     pub(crate) fn on_scrubbed(&self, is_scrubbed: impl Fn(JournalFileNumber) -> bool) {
         for (file, has_named) in self.0.lock().iter_mut() {
@@ -41,6 +47,6 @@ impl SuspectFiles {
 
     /// Forgets the files that a round of repairs has covered.
     pub(crate) fn remove(&self, files: &BTreeSet<JournalFileNumber>) {
-        self.0.lock().retain(|file, _| !files.contains(file));
+        self.0.lock().retain(|file, has_named| !*has_named || !files.contains(file));
     }
 }

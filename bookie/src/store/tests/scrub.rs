@@ -249,6 +249,11 @@ async fn lost_journal_file_damages_all_its_entries_and_some_are_only_counted() {
     let corrupt = world.store.corrupt_entries();
     assert_eq!(corrupt.entries.len(), 20);
     assert!(corrupt.unnamed > unnamed, "{corrupt:?}");
+
+    // A repair of the named entries must not end the bookie's fault.
+    let suspects = &world.store.suspect_files;
+    suspects.remove(&suspects.scrubbed());
+    assert!(!suspects.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
