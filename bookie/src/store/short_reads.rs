@@ -142,8 +142,13 @@ impl Store {
         if read.attempt.begun_count() > 0 {
             return Some(read);
         }
+        let has_all_excerpts =
+            !read.excerpts.is_empty() && read.attempt.payloads.len() == read.excerpts.len();
         read.verify_excerpts();
-        if matches!(read.awaited(), Awaited::Admission) {
+        // A read that has met corruption must continue and note it, because a range read would ask another bookie.
+        let has_corrupt_excerpt = has_all_excerpts && read.parts.is_none();
+        let has_met_corruption = read.attempt.has_mismatch || has_corrupt_excerpt;
+        if matches!(read.awaited(), Awaited::Admission) && !has_met_corruption {
             let unread = records_of(&read.runs[read.attempt.payloads.len()..]);
             if self.reader.job_len(&unread) < unread.len() {
                 return None;

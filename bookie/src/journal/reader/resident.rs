@@ -33,6 +33,8 @@ thread_local! {
 pub(crate) struct Attempt {
     /// The payloads of the records that were read.
     pub(crate) payloads: Vec<Result<BytesMut, ReadError>>,
+    /// Whether the next record was in memory, and has failed its verification.
+    pub(crate) has_mismatch: bool,
     /// The next records, which the system is fetching. Wait for them at once, because they hold up other reads.
     begun: Vec<RecordLocation>,
     admissions: Vec<Admission>,
@@ -117,7 +119,13 @@ impl Reader {
 
     fn attempt(&self, locations: &[RecordLocation], form: Form, bypass_bytes: u32) -> Attempt {
         let payloads = Vec::with_capacity(locations.len());
-        let mut attempt = Attempt { payloads, begun: Vec::new(), admissions: Vec::new(), form };
+        let mut attempt = Attempt {
+            payloads,
+            has_mismatch: false,
+            begun: Vec::new(),
+            admissions: Vec::new(),
+            form,
+        };
         let mut copies = Copies {
             uncopied: locations,
             memory: PayloadBuffer::new(iter::empty(), form.headroom()),
@@ -199,7 +207,9 @@ impl Reader {
                     return access.iter().try_for_each(|location| {
                         let payload = match attempt.form {
                             Form::Payload { .. } => {
-                                payload_of(&file, stored, first.offset, *location)?
+                                let payload = payload_of(&file, stored, first.offset, *location);
+                                attempt.has_mismatch = payload.is_none();
+                                payload?
                             }
                             Form::Unverified => {
                                 let start =

@@ -104,6 +104,32 @@ async fn cached_rows_follow_compaction_removal_and_deletion() {
 }
 
 #[tokio::test]
+async fn scattered_records_are_declined_if_they_need_the_disk_but_not_if_one_is_corrupt() {
+    let mut world = World::new().await;
+    for id in 0..40 {
+        world.add_many(&writer(1), 7, id..id + 1, "a").await;
+        world.add_many(&writer(1), 8, id..id + 1, &"x".repeat(5000)).await;
+    }
+    world.store.checkpoint().await.unwrap();
+    world = world.crash().await;
+    // This read opens the file.
+    world.read_short(0..1).await.unwrap();
+
+    let request = request(7, 0..40);
+    world.store.cache_rows(vec![request]).await.unwrap();
+    let ShortLookup::Found(runs) = world.store.locate_short([request].into_iter()).remove(0) else {
+        panic!("the store has not found the entries")
+    };
+    assert!(world.store.begin_short(&request, runs).is_none());
+
+    world.disk.set_residency(Residency::Read);
+    let location = world.location(7, 2).await;
+    world.disk.flip_bit(&location.file.to_string(), location.offset as usize + 30, 3);
+    assert!(matches!(world.read_short(0..40).await, Err(Refusal::Corrupt(_))));
+    assert_eq!(world.store.corrupt_entries().entries, [(ledger(7), EntryId::new(2))]);
+}
+
+#[tokio::test]
 async fn a_second_short_read_of_a_run_needs_only_its_own_part_and_verifies_that() {
     for residency in [Residency::Read, Residency::Fetching, Residency::Unknown] {
         let mut world = World::new().await;
