@@ -27,7 +27,10 @@ pub enum JournalError {
         why: String,
     },
     /// The directory contains no journal file.
-    #[error("the journal has no files (log-...): the data in this directory is lost")]
+    #[error(
+        "the journal has no files (log-...): the data in this directory is lost; replace the directory with an empty one, \
+         and run `inkfast bookie prepare --empty`"
+    )]
     NoFile,
     /// The write task exited unexpectedly.
     #[error("the journal writer stopped unexpectedly")]
