@@ -42,6 +42,8 @@ public record Claim(String cluster, String namespace, String id, Phase phase, lo
     static final String PATH = "/inkfast-claim";
     /** Release 0.1.8 has stored only the first three fields, and no checksum. */
     static final long UNKNOWN = -1;
+    /** While a lost cluster is being replaced, this stands in for its id, so that no broker starts. */
+    static final String NO_CLUSTER = "none";
     /** A reservation covers this many ids, so that the claim seldom changes. */
     static final long RESERVED_IDS = 1 << 24;
     /** BookKeeper's ids jump from 2^31 to 2^32. So with this distance, it can still create 2^31 ledgers. */
@@ -115,6 +117,10 @@ public record Claim(String cluster, String namespace, String id, Phase phase, lo
         return withPhase(Phase.PREPARED);
     }
 
+    Claim withoutCluster() {
+        return new Claim(NO_CLUSTER, namespace, id, phase, bookKeeperEnd, firstLedger, reservedEnd);
+    }
+
     Claim withPhase(Phase newPhase) {
         return new Claim(cluster, namespace, id, newPhase, bookKeeperEnd, firstLedger, reservedEnd);
     }
@@ -125,6 +131,9 @@ public record Claim(String cluster, String namespace, String id, Phase phase, lo
 
     /** Refuses a broker's settings that lead elsewhere. */
     void requireLocation(String actualCluster, String actualNamespace) {
+        if (cluster.equals(NO_CLUSTER) && !actualCluster.equals(NO_CLUSTER)) {
+            throw new ClaimException("the step `replace-cluster` of " + Admin.class.getName() + " has not finished: repeat it");
+        }
         if (!cluster.equals(actualCluster)) {
             throw new ClaimException("Pulsar's ledgers are in the Inkfast cluster " + cluster + ", but inkfastConfig "
                     + "leads to the cluster " + actualCluster + ": correct that setting. If the cluster is lost, run the "

@@ -8,6 +8,7 @@ import io.netty.buffer.Unpooled;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import org.apache.pulsar.common.api.proto.CompressionType;
 import org.apache.pulsar.common.compression.CompressionCodec;
@@ -24,10 +25,15 @@ import org.apache.pulsar.common.compression.CompressionCodecProvider;
  */
 record LostLedgers(Claim claim) {
     private static final int TOPIC_LEDGERS = 1;
+    private static final int TOPIC_TERMINATION = 2;
     private static final int LEDGER_ID = 1;
     private static final int LEDGER_OFFLOAD = 5;
     private static final int OFFLOAD_IS_COMPLETE = 3;
     private static final int OFFLOAD_IS_ORIGINAL_DELETED = 4;
+    private static final int CURSOR_OWN_LEDGER = 1;
+    private static final int CURSOR_LEDGER = 2;
+    private static final int CURSOR_ENTRY = 3;
+    private static final int CURSOR_ACKNOWLEDGED_RANGES = 4;
     private static final int CURSOR_NUMBER_PROPERTIES = 5;
     private static final int CURSOR_TEXT_PROPERTIES = 8;
     private static final int PROPERTY_NAME = 1;
@@ -38,6 +44,9 @@ record LostLedgers(Claim claim) {
     private static final int HEADER_CODEC = 1;
     private static final int HEADER_PLAIN_SIZE = 2;
 
+    private static final long NO_LEDGER = -1;
+    private static final String COMPACTION_CURSOR = "__compaction";
+    private static final String DEDUPLICATION_CURSOR = "pulsar.dedup";
     private static final String COMPACTED_LEDGER = "CompactedTopicLedger";
     private static final String DELAYED_BUCKET_PREFIX = "#pulsar.internal.delayed.bucket";
     /** A compressed node consists of this number, the size of a header, the header, and the compressed message. */
@@ -54,13 +63,17 @@ record LostLedgers(Claim claim) {
      * <p>Suppose that a topic has the lost ledgers 5, 6 and 7, and that 5 is offloaded. Ledger 5 stays, and its original
      * is marked as deleted, so that even the read priority {@code bookkeeper-first} reads it from tiered storage. Ledger 6
      * is removed. Ledger 7 stays, because Pulsar opens the last ledger of a topic in the store, and forgets it if it is
-     * missing. Without 7, it would forget 5.
+     * missing. Without 7, it would forget 5. A terminated topic gets no new last ledger, and so would forget one ledger at
+     * each load. Therefore its termination is removed.
      */
     byte[] removeFromTopic(byte[] node) throws IOException {
         return editNode(node, topic -> {
             List<UnknownFieldSet> ledgers = messages(topic, TOPIC_LEDGERS);
-            // After an offload, Pulsar stores the ledgers in the order of a hash table.
-            long last = ledgers.stream().mapToLong(ledger -> number(ledger, LEDGER_ID)).max().orElse(-1);
+            // A cursor that an earlier topic has left behind has no ledgers, but a number in this field.
+            if (ledgers.isEmpty()) {
+                return topic;
+            }
+            long last = lastLedger(topic);
             List<UnknownFieldSet> kept = new ArrayList<>();
             for (UnknownFieldSet ledger : ledgers) {
                 long id = number(ledger, LEDGER_ID);
@@ -72,24 +85,65 @@ record LostLedgers(Claim claim) {
                     kept.add(withMessages(ledger, LEDGER_OFFLOAD, List.of(marked)));
                 }
             }
-            return withMessages(topic, TOPIC_LEDGERS, kept);
+            UnknownFieldSet edited = withMessages(topic, TOPIC_LEDGERS, kept);
+            return isLost(last) ? without(edited, TOPIC_TERMINATION) : edited;
         });
     }
 
+    /** Returns whether {@link #removeFromTopic} removes a termination. */
+    boolean removesTermination(byte[] node) throws IOException {
+        return isTerminated(node) && !isTerminated(removeFromTopic(node));
+    }
+
+    private static boolean isTerminated(byte[] node) throws IOException {
+        return !Arrays.equals(node, editNode(node, topic -> without(topic, TOPIC_TERMINATION)));
+    }
+
+    /** After an offload, Pulsar stores the ledgers in the order of a hash table. */
+    private static long lastLedger(UnknownFieldSet topic) throws IOException {
+        return messages(topic, TOPIC_LEDGERS).stream().mapToLong(ledger -> number(ledger, LEDGER_ID)).max().orElseThrow();
+    }
+
     /**
-     * Returns a cursor's node without the properties that name a lost compacted ledger, or a lost snapshot of delayed
-     * messages. The position stays, because it may be all that retains the topic's offloaded ledgers.
+     * Returns a cursor's node without the lost snapshots of delayed messages. A subscription keeps its position, which may
+     * be all that retains the topic's offloaded ledgers. Two of Pulsar's own cursors must forget more:
+     *
+     * <ul>
+     *   <li>Compaction begins again at the oldest message, or it would hide the keys that are only in offloaded ledgers.
+     *   <li>Deduplication forgets the producers' sequence ids, or it would drop the lost messages when they are sent again.
+     * </ul>
      */
-    byte[] removeFromCursor(byte[] node) throws IOException {
+    byte[] removeFromCursor(String name, byte[] node) throws IOException {
         return editNode(node, cursor -> {
-            List<UnknownFieldSet> numbers = messages(cursor, CURSOR_NUMBER_PROPERTIES);
-            numbers.removeIf(property ->
-                    text(property, PROPERTY_NAME).equals(COMPACTED_LEDGER) && isLost(number(property, PROPERTY_VALUE)));
+            if (name.equals(DEDUPLICATION_CURSOR)) {
+                return without(cursor, CURSOR_NUMBER_PROPERTIES);
+            }
+            if (name.equals(COMPACTION_CURSOR)) {
+                return hasLostCompactedLedger(cursor) ? rewound(cursor) : cursor;
+            }
             List<UnknownFieldSet> texts = messages(cursor, CURSOR_TEXT_PROPERTIES);
             texts.removeIf(property -> text(property, PROPERTY_NAME).startsWith(DELAYED_BUCKET_PREFIX)
                     && isLost(Long.parseLong(text(property, PROPERTY_VALUE))));
-            return withMessages(withMessages(cursor, CURSOR_NUMBER_PROPERTIES, numbers), CURSOR_TEXT_PROPERTIES, texts);
+            return withMessages(cursor, CURSOR_TEXT_PROPERTIES, texts);
         });
+    }
+
+    /** While a cursor has a ledger of its own, Pulsar looks for the compacted ledger's id only there. */
+    private boolean hasLostCompactedLedger(UnknownFieldSet cursor) throws IOException {
+        long own = number(cursor, CURSOR_OWN_LEDGER);
+        if (own != NO_LEDGER && isLost(own)) {
+            return true;
+        }
+        return messages(cursor, CURSOR_NUMBER_PROPERTIES).stream().anyMatch(property ->
+                text(property, PROPERTY_NAME).equals(COMPACTED_LEDGER) && isLost(number(property, PROPERTY_VALUE)));
+    }
+
+    private static UnknownFieldSet rewound(UnknownFieldSet cursor) {
+        UnknownFieldSet edited = without(without(cursor, CURSOR_ACKNOWLEDGED_RANGES), CURSOR_NUMBER_PROPERTIES);
+        for (int field : List.of(CURSOR_OWN_LEDGER, CURSOR_LEDGER, CURSOR_ENTRY)) {
+            edited = withNumber(edited, field, NO_LEDGER);
+        }
+        return edited;
     }
 
     /** Returns whether a schema's locator has versions, and all of them are lost. */
@@ -160,6 +214,10 @@ record LostLedgers(Claim claim) {
             edited.mergeLengthDelimitedField(field, message.toByteString());
         }
         return edited.build();
+    }
+
+    private static UnknownFieldSet without(UnknownFieldSet message, int field) {
+        return message.toBuilder().clearField(field).build();
     }
 
     private static UnknownFieldSet withNumber(UnknownFieldSet message, int field, long value) {

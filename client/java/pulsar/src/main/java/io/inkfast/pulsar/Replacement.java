@@ -18,7 +18,8 @@ import org.apache.pulsar.metadata.api.MetadataStoreFactory;
 
 /**
  * The operator's step that replaces a lost Inkfast cluster. {@link RetentionPause} and {@link LostLedgers} decide what it
- * changes. Each change can be repeated, and the new claim is written last, so no broker starts after a part of them.
+ * changes. Each change can be repeated. Meanwhile the claim names no cluster, so no broker starts after a part of them, not
+ * even on the old cluster.
  */
 final class Replacement {
     private final ServiceConfiguration conf;
@@ -36,26 +37,37 @@ final class Replacement {
         GetResult stored = await(metadata.read(Claim.PATH))
                 .orElseThrow(() -> new ClaimException("Pulsar has no Inkfast cluster that could be replaced"));
         // An operator may have tried an edit first.
-        Claim claim = newClaim(Claim.decodeEvenIfEdited(stored.getValue()), statedEnd);
+        Claim found = Claim.decodeEvenIfEdited(stored.getValue());
+        Claim earlier = found.withReservedEnd(Math.max(found.reservedEnd(), statedEnd));
+        Claim claim = newClaim(earlier);
+        byte[] unfinished = earlier.withoutCluster().encode();
+        write(metadata, Claim.PATH, stored, unfinished);
+        GetResult guard = await(metadata.read(Claim.PATH)).filter(node -> Arrays.equals(node.getValue(), unfinished))
+                .orElseThrow(() -> changedMeanwhile(Claim.PATH));
 
         List<String> topics = metadata.highestWithData("/managed-ledgers");
         pauseRetention(topics, claim);
         LostLedgers lost = new LostLedgers(claim);
         for (String topic : topics) {
-            edit(topic, lost::removeFromTopic);
+            edit(topic, node -> {
+                if (lost.removesTermination(node)) {
+                    out.println(topic + " is no longer terminated: publish a message before you terminate it again");
+                }
+                return lost.removeFromTopic(node);
+            });
             for (String cursor : metadata.children(topic)) {
-                edit(topic + "/" + cursor, lost::removeFromCursor);
+                edit(topic + "/" + cursor, node -> lost.removeFromCursor(cursor, node));
             }
         }
         deleteSchemas(lost);
 
-        write(metadata, Claim.PATH, stored, claim.encode());
+        write(metadata, Claim.PATH, guard, claim.encode());
         out.println("Pulsar uses the cluster " + claim.cluster() + ", and its earlier ledgers in Inkfast are lost: start the "
                 + "brokers, and upload the schemas before the producers start");
     }
 
     /** Returns the claim on the new cluster, unless the step must be refused. */
-    private Claim newClaim(Claim lost, long statedEnd) {
+    private Claim newClaim(Claim lost) {
         String namespace = Settings.namespace(conf);
         lost.requireLocation(lost.cluster(), namespace);
         try (Client client = Client.connect(Settings.clientConfig(conf))) {
@@ -68,8 +80,7 @@ final class Replacement {
             if (!running.isEmpty()) {
                 throw new ClaimException("stop these brokers first: " + String.join(", ", running));
             }
-            return lost.withReservedEnd(Math.max(lost.reservedEnd(), statedEnd))
-                    .replacedBy(client.clusterId(), Settings.issueId(client, namespace));
+            return lost.replacedBy(client.clusterId(), Settings.issueId(client, namespace));
         }
     }
 

@@ -165,7 +165,10 @@ public final class LostClusterBrokerTest {
         return broker;
     }
 
-    /** Each ledger has two entries, and the metadata is compressed. The broker skips no missing ledger. */
+    /**
+     * Each ledger has two entries, and the metadata is compressed. The broker skips no missing ledger, and compacts only on
+     * request.
+     */
     private static ServiceConfiguration conf(TestCluster cluster) throws Exception {
         return Fixtures.conf("managedLedgerStorageClassName=" + InkfastStorage.class.getName(),
                 "inkfastConfig=" + cluster.configFile(), "clusterName=test",
@@ -175,6 +178,7 @@ public final class LostClusterBrokerTest {
                 "managedLedgerMaxEntriesPerLedger=2", "managedLedgerMinLedgerRolloverTimeMinutes=0",
                 "managedLedgerInfoCompressionType=LZ4", "managedLedgerInfoCompressionThresholdInBytes=0",
                 "managedCursorInfoCompressionType=ZSTD", "managedCursorInfoCompressionThresholdInBytes=0",
-                "brokerShutdownTimeoutMs=0", "loadBalancerOverrideBrokerNicSpeedGbps=1");
+                "brokerServiceCompactionMonitorIntervalInSeconds=0", "brokerShutdownTimeoutMs=0",
+                "loadBalancerOverrideBrokerNicSpeedGbps=1");
     }
 }

@@ -117,6 +117,18 @@ public final class LostClusterTest {
         assertTrue(output.contains("cannot parse /managed-ledgers/public/default/persistent/payroll"), output);
     }
 
+    public void anInterruptedStepStartsNoBrokerOnEitherCluster() throws Exception {
+        put("/managed-ledgers/public/default/persistent/__change_events", "its ledgers");
+        raiseIdsAsAdvised(fresh, () -> step(conf(fresh), store, REPLACE));
+        assertRefused("has no tenants", () -> step(conf(fresh), store, REPLACE));
+        for (TestCluster cluster : List.of(lost, fresh)) {
+            assertRefused("has not finished", () -> startBroker(conf(cluster), store));
+        }
+        put("/admin/policies/public/default", "{}");
+        step(conf(fresh), store, REPLACE);
+        startBroker(conf(fresh), store).close();
+    }
+
     public void anEditedClaimStartsNoBrokerUntilTheClusterIsReplaced() throws Exception {
         editClusterOfClaim();
         assertRefused("was edited", () -> startBroker(conf(fresh), store));

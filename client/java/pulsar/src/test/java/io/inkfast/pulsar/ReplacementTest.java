@@ -21,6 +21,7 @@ public final class ReplacementTest {
     /** The ledgers below 100 are in BookKeeper, and those from 100 to 199 are lost. */
     private static final LostLedgers LOST =
             new LostLedgers(new Claim("new", "pulsar", "id", Claim.Phase.SWITCHED, 100, 200, 200));
+    private static final byte[] REWOUND = message(1, -1, 2, -1, 3, -1);
 
     /** Encodes a message from pairs of a field's number and its value, which is a number, a text or a message. */
     private static byte[] message(Object... pairs) {
@@ -28,7 +29,7 @@ public final class ReplacementTest {
         for (int index = 0; index < pairs.length; index += 2) {
             int field = (int) pairs[index];
             switch (pairs[index + 1]) {
-                case Integer number -> message.mergeVarintField(field, number);
+                case Integer number -> message.mergeField(field, UnknownFieldSet.Field.newBuilder().addVarint(number).build());
                 case String text -> message.mergeLengthDelimitedField(field, ByteString.copyFromUtf8(text));
                 default -> message.mergeLengthDelimitedField(field, ByteString.copyFrom((byte[]) pairs[index + 1]));
             }
@@ -61,22 +62,46 @@ public final class ReplacementTest {
         assertEquals(LOST.removeFromTopic(message(1, ledger(104), 1, ledger(101), 1, ledger(103))), message(1, ledger(104)));
     }
 
-    public void aCursorLosesOnlyThePropertiesThatNameLostLedgers() throws Exception {
+    public void aTopicWhoseLastLedgerIsLostIsNoLongerTerminated() throws Exception {
+        byte[] lost = message(1, ledger(101), 2, message(1, 101, 2, 9));
+        assertEquals(LOST.removeFromTopic(lost), message(1, ledger(101)));
+        assertTrue(LOST.removesTermination(lost));
+        assertFalse(LOST.removesTermination(message(1, ledger(99), 2, message(1, 99, 2, 9))));
+    }
+
+    public void aCursorWithoutItsTopicIsNotTakenForOne() throws Exception {
+        byte[] cursor = message(1, 150, 2, 120);
+        assertEquals(LOST.removeFromTopic(cursor), cursor);
+    }
+
+    public void aSubscriptionLosesOnlyThePropertiesThatNameLostLedgers() throws Exception {
         byte[] inBookKeeper = property("#pulsar.internal.delayed.bucket_1_2", "99");
-        byte[] before = message(1, 150, 2, 120, 3, 7, 5, property("CompactedTopicLedger", 130), 5, property("other", 130),
+        byte[] before = message(1, 150, 2, 120, 3, 7, 5, property("other", 130),
                 8, inBookKeeper, 8, property("#pulsar.internal.delayed.bucket_3_4", "140"), 8, property("team", "140"));
         byte[] after = message(1, 150, 2, 120, 3, 7, 5, property("other", 130), 8, inBookKeeper, 8, property("team", "140"));
-        assertEquals(LOST.removeFromCursor(before), after);
-        assertEquals(LOST.removeFromCursor(after), after);
+        assertEquals(LOST.removeFromCursor("billing", before), after);
+        assertEquals(LOST.removeFromCursor("billing", after), after);
+    }
 
-        byte[] compactedInBookKeeper = message(1, 150, 5, property("CompactedTopicLedger", 99));
-        assertEquals(LOST.removeFromCursor(compactedInBookKeeper), compactedInBookKeeper);
+    public void compactionBeginsAgainUnlessItsLedgerIsInBookKeeper() throws Exception {
+        byte[] compacted = message(1, -1, 2, 120, 3, 7, 5, property("CompactedTopicLedger", 130));
+        assertEquals(LOST.removeFromCursor("__compaction", compacted), REWOUND);
+        assertEquals(LOST.removeFromCursor("__compaction", message(1, 150, 2, 120, 3, 7)), REWOUND);
+        for (int own : new int[] {-1, 98}) {
+            byte[] inBookKeeper = message(1, own, 2, 90, 3, 7, 5, property("CompactedTopicLedger", 99));
+            assertEquals(LOST.removeFromCursor("__compaction", inBookKeeper), inBookKeeper);
+        }
+    }
+
+    public void deduplicationForgetsTheSequenceIds() throws Exception {
+        assertEquals(LOST.removeFromCursor("pulsar.dedup", message(1, -1, 2, 120, 5, property("producer", 5))),
+                message(1, -1, 2, 120));
     }
 
     public void aCompressedNodeKeepsItsCodec() throws Exception {
         for (CompressionType codec : CompressionType.values()) {
             byte[] before = compress(codec, message(1, 150, 2, 120, 5, property("CompactedTopicLedger", 130)));
-            assertEquals(LOST.removeFromCursor(before), compress(codec, message(1, 150, 2, 120)), codec.name());
+            assertEquals(LOST.removeFromCursor("__compaction", before), compress(codec, REWOUND), codec.name());
         }
     }
 
