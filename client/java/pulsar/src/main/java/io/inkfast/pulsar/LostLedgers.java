@@ -26,6 +26,7 @@ import org.apache.pulsar.common.compression.CompressionCodecProvider;
 record LostLedgers(Claim claim) {
     private static final int TOPIC_LEDGERS = 1;
     private static final int TOPIC_TERMINATION = 2;
+    private static final int TOPIC_PROPERTIES = 3;
     private static final int LEDGER_ID = 1;
     private static final int LEDGER_OFFLOAD = 5;
     private static final int OFFLOAD_IS_COMPLETE = 3;
@@ -47,6 +48,9 @@ record LostLedgers(Claim claim) {
     private static final long NO_LEDGER = -1;
     private static final String COMPACTION_CURSOR = "__compaction";
     private static final String DEDUPLICATION_CURSOR = "pulsar.dedup";
+    private static final String LAST_TRANSACTION = "max_local_txn_id";
+    /** Ledger ids rise by over 2^24 with each replacement, so this leaves 2^40 transactions to each cluster. */
+    private static final int TRANSACTION_ID_SHIFT = 16;
     private static final String COMPACTED_LEDGER = "CompactedTopicLedger";
     private static final String DELAYED_BUCKET_PREFIX = "#pulsar.internal.delayed.bucket";
     /** A compressed node consists of this number, the size of a header, the header, and the compressed message. */
@@ -86,8 +90,25 @@ record LostLedgers(Claim claim) {
                 }
             }
             UnknownFieldSet edited = withMessages(topic, TOPIC_LEDGERS, kept);
-            return isLost(last) ? without(edited, TOPIC_TERMINATION) : edited;
+            return isLost(last) ? withNewTransactionIds(without(edited, TOPIC_TERMINATION)) : edited;
         });
+    }
+
+    /**
+     * A transaction coordinator's log has its latest ids only in its last ledger. If the coordinator issued them again, a
+     * client from before the loss could commit the transaction of another.
+     */
+    private UnknownFieldSet withNewTransactionIds(UnknownFieldSet topic) throws IOException {
+        List<UnknownFieldSet> properties = messages(topic, TOPIC_PROPERTIES);
+        properties.replaceAll(property -> {
+            if (!text(property, PROPERTY_NAME).equals(LAST_TRANSACTION)) {
+                return property;
+            }
+            long last = Math.max(Long.parseLong(text(property, PROPERTY_VALUE)), claim.firstLedger() << TRANSACTION_ID_SHIFT);
+            return property.toBuilder().clearField(PROPERTY_VALUE)
+                    .mergeLengthDelimitedField(PROPERTY_VALUE, ByteString.copyFromUtf8(Long.toString(last))).build();
+        });
+        return withMessages(topic, TOPIC_PROPERTIES, properties);
     }
 
     /** Returns whether {@link #removeFromTopic} removes a termination. */

@@ -69,6 +69,12 @@ public final class ReplacementTest {
         assertFalse(LOST.removesTermination(message(1, ledger(99), 2, message(1, 99, 2, 9))));
     }
 
+    public void aCoordinatorIssuesNoTransactionIdAgain() throws Exception {
+        byte[] after = message(1, ledger(101), 3, property("max_local_txn_id", "13107200"));
+        assertEquals(LOST.removeFromTopic(message(1, ledger(101), 3, property("max_local_txn_id", "2"))), after);
+        assertEquals(LOST.removeFromTopic(after), after);
+    }
+
     public void aCursorWithoutItsTopicIsNotTakenForOne() throws Exception {
         byte[] cursor = message(1, 150, 2, 120);
         assertEquals(LOST.removeFromTopic(cursor), cursor);
