@@ -8,12 +8,12 @@
 //! The catalog has a *record* of each replica. A *mark* in it, the field `missing`, says that the replica is
 //! incomplete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use inkfast::{Client, Error};
 use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::incomplete::{MissingEntries, RecordedReplica, ReplicaRecord};
@@ -180,6 +180,32 @@ impl OwnReplicas {
         }
         store.forget_progress(ledger);
         Ok(Completion::Final)
+    }
+
+    /// [Verifies](Self::verify_closed) the closed and unmarked replicas among up to a page of ledgers. Returns those that
+    /// it has recorded as complete.
+    pub(super) async fn verify_unmarked(
+        &self,
+        ledgers: &[LedgerId],
+    ) -> Result<BTreeSet<LedgerId>, Error> {
+        let catalog = self.client.catalog();
+        let reads = ledgers.iter().map(|ledger| catalog.replica_record(self.bookie, *ledger));
+        let mut unmarked = Vec::new();
+        for (ledger, record) in ledgers.iter().zip(try_join_all(reads).await?) {
+            if let Some(record) = record
+                && record.missing.is_none()
+            {
+                unmarked.push((*ledger, record));
+            }
+        }
+
+        let mut closed = catalog.unverified_among(self.bookie, &unmarked).await?;
+        closed.retain(|replica| replica.ledger.value.entry_count().is_some());
+        let mut verified = BTreeSet::from_iter(closed.iter().map(|it| it.ledger.value.ledger));
+        for ledger in self.verify_closed(&closed).await {
+            verified.remove(&ledger);
+        }
+        Ok(verified)
     }
 
     /// Records those replicas of closed ledgers as complete that have all their entries. They share the queries of the

@@ -1,6 +1,7 @@
 //! Decides when the bookie [completes](super::own_replicas) each of its replicas.
 //!
 //! * A closed ledger is checked once after each change of its metadata. The [inventory](super::inventory) has the changes.
+//!   Nearly all such replicas lack only the evidence, so they are first verified in batches.
 //! * An open ledger is checked whenever its writer resumes here: the writer sends all later entries. While the
 //!   writer is not connected, the bookie asks the others from time to time how far the ledger has got.
 //! * After a start, a [listing](super::replica_listing) runs beside the checks, and reports the replicas that need one.
@@ -21,6 +22,7 @@ use inkfast_catalog::history::HistoryPoint;
 use inkfast_control::audit::confirmed_ends;
 use inkfast_control::pacer;
 use inkfast_control::roster::RosterWatch;
+use inkfast_metastore::PAGE_ENTRIES_MAX;
 use inkfast_protocol::{EntryId, LedgerId};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
@@ -95,6 +97,8 @@ struct Pending {
     retry_at: Instant,
     has_failed: bool,
     backoff: Backoff,
+    /// Whether the last change has left the ledger closed.
+    is_newly_closed: bool,
 }
 
 /// Checks replicas for as long as the bookie runs. Publishes the ledgers that have to be closed before their
@@ -204,7 +208,9 @@ impl Checks {
                 self.schedule(ledger, Pending { outcome, ..awaiting_writer });
             }
             Change::NotClosed => self.schedule(ledger, awaiting_writer),
-            Change::Closed => self.schedule(ledger, Pending::new()),
+            Change::Closed => {
+                self.schedule(ledger, Pending { is_newly_closed: true, ..Pending::new() })
+            }
             Change::Left => self.forget(ledger),
         }
     }
@@ -243,8 +249,12 @@ impl Checks {
         }
 
         let due = self.due();
-        let (mut retries, mut first_attempts): (Vec<_>, _) =
+        let (mut retries, first_attempts): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|ledger| self.is_retry(*ledger));
+        let (newly_closed, mut first_attempts): (Vec<_>, Vec<_>) =
+            first_attempts.into_iter().partition(|ledger| {
+                self.pending[ledger].is_newly_closed && !self.to_refill.contains(ledger)
+            });
 
         // The order costs reads of the catalog, so we sort only for several refills. If the reads fail, any order will
         // do.
@@ -261,6 +271,9 @@ impl Checks {
         retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
         for batch in first_attempts.chunks(BATCH_LEDGERS) {
             self.check(batch).await;
+        }
+        for batch in newly_closed.chunks(PAGE_ENTRIES_MAX) {
+            self.check_newly_closed(batch).await;
         }
         for batch in retries.chunks(LEDGERS_IN_FLIGHT) {
             self.check(batch).await;
@@ -297,6 +310,20 @@ impl Checks {
         for (ledger, outcome) in check(&self.replicas, ledgers.to_vec()).await {
             self.on_checked(ledger, outcome);
         }
+    }
+
+    /// Verifies the complete replicas together, and checks the others one by one. After an error, those are all.
+    async fn check_newly_closed(&mut self, ledgers: &[LedgerId]) {
+        let verified = self.replicas.verify_unmarked(ledgers).await.unwrap_or_default();
+        let mut others = Vec::new();
+        for &ledger in ledgers {
+            if verified.contains(&ledger) {
+                self.on_checked(ledger, Ok(Completion::Final));
+            } else {
+                others.push(ledger);
+            }
+        }
+        self.check(&others).await;
     }
 
     /// Returns whether the last check of a ledger has failed. If that check only lacked the ledger's end, and the
@@ -389,7 +416,14 @@ impl Pending {
     fn new() -> Self {
         let now = Instant::now();
         let backoff = Backoff::from_millis(1000, 30_000);
-        Self { outcome: None, poll_at: now, retry_at: now, has_failed: false, backoff }
+        Self {
+            outcome: None,
+            poll_at: now,
+            retry_at: now,
+            has_failed: false,
+            backoff,
+            is_newly_closed: false,
+        }
     }
 
     fn is_due(&self, has_writer: bool, now: Instant) -> bool {
