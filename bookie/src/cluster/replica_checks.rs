@@ -256,6 +256,10 @@ impl Checks {
                 self.pending[ledger].is_newly_closed && !self.to_refill.contains(ledger)
             });
 
+        for batch in newly_closed.chunks(PAGE_ENTRIES_MAX) {
+            first_attempts.extend(self.verify_together(batch).await);
+        }
+
         // The order costs reads of the catalog, so we sort only for several refills. If the reads fail, any order will
         // do.
         let refills = first_attempts.iter().filter(|ledger| self.to_refill.contains(ledger));
@@ -271,9 +275,6 @@ impl Checks {
         retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
         for batch in first_attempts.chunks(BATCH_LEDGERS) {
             self.check(batch).await;
-        }
-        for batch in newly_closed.chunks(PAGE_ENTRIES_MAX) {
-            self.check_newly_closed(batch).await;
         }
         for batch in retries.chunks(LEDGERS_IN_FLIGHT) {
             self.check(batch).await;
@@ -312,8 +313,8 @@ impl Checks {
         }
     }
 
-    /// Verifies the complete replicas together, and checks the others one by one. After an error, those are all.
-    async fn check_newly_closed(&mut self, ledgers: &[LedgerId]) {
+    /// Verifies the complete replicas together, and returns those that need a check. After an error, those are all.
+    async fn verify_together(&mut self, ledgers: &[LedgerId]) -> Vec<LedgerId> {
         let verified = self.replicas.verify_unmarked(ledgers).await.unwrap_or_default();
         let mut others = Vec::new();
         for &ledger in ledgers {
@@ -323,7 +324,7 @@ impl Checks {
                 others.push(ledger);
             }
         }
-        self.check(&others).await;
+        others
     }
 
     /// Returns whether the last check of a ledger has failed. If that check only lacked the ledger's end, and the
