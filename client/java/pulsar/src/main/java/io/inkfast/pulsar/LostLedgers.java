@@ -8,7 +8,6 @@ import io.netty.buffer.Unpooled;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.List;
 import org.apache.pulsar.common.api.proto.CompressionType;
 import org.apache.pulsar.common.compression.CompressionCodec;
@@ -49,8 +48,8 @@ record LostLedgers(Claim claim) {
     private static final String COMPACTION_CURSOR = "__compaction";
     private static final String DEDUPLICATION_CURSOR = "pulsar.dedup";
     private static final String LAST_TRANSACTION = "max_local_txn_id";
-    /** Ledger ids rise by over 2^24 with each replacement, so this leaves 2^40 transactions to each cluster. */
-    private static final int TRANSACTION_ID_SHIFT = 16;
+    /** No ledger of a coordinator's log has this many transactions. */
+    private static final long SKIPPED_TRANSACTIONS = 1L << 40;
     private static final String COMPACTED_LEDGER = "CompactedTopicLedger";
     private static final String DELAYED_BUCKET_PREFIX = "#pulsar.internal.delayed.bucket";
     /** A compressed node consists of this number, the size of a header, the header, and the compressed message. */
@@ -104,20 +103,21 @@ record LostLedgers(Claim claim) {
             if (!text(property, PROPERTY_NAME).equals(LAST_TRANSACTION)) {
                 return property;
             }
-            long last = Math.max(Long.parseLong(text(property, PROPERTY_VALUE)), claim.firstLedger() << TRANSACTION_ID_SHIFT);
+            long last = Long.parseLong(text(property, PROPERTY_VALUE)) + SKIPPED_TRANSACTIONS;
             return property.toBuilder().clearField(PROPERTY_VALUE)
                     .mergeLengthDelimitedField(PROPERTY_VALUE, ByteString.copyFromUtf8(Long.toString(last))).build();
         });
         return withMessages(topic, TOPIC_PROPERTIES, properties);
     }
 
-    /** Returns whether {@link #removeFromTopic} removes a termination. */
-    boolean removesTermination(byte[] node) throws IOException {
-        return isTerminated(node) && !isTerminated(removeFromTopic(node));
+    /** Returns whether a topic's last ledger is lost. {@link #removeFromTopic} does not change that. */
+    boolean includeLastOfTopic(byte[] node) throws IOException {
+        UnknownFieldSet topic = Node.decode(node).message();
+        return !messages(topic, TOPIC_LEDGERS).isEmpty() && isLost(lastLedger(topic));
     }
 
-    private static boolean isTerminated(byte[] node) throws IOException {
-        return !Arrays.equals(node, editNode(node, topic -> without(topic, TOPIC_TERMINATION)));
+    static boolean isTerminated(byte[] node) throws IOException {
+        return Node.decode(node).message().hasField(TOPIC_TERMINATION);
     }
 
     /** After an offload, Pulsar stores the ledgers in the order of a hash table. */
@@ -133,14 +133,16 @@ record LostLedgers(Claim claim) {
      *   <li>Compaction begins again at the oldest message, or it would hide the keys that are only in offloaded ledgers.
      *   <li>Deduplication forgets the producers' sequence ids, or it would drop the lost messages when they are sent again.
      * </ul>
+     *
+     * <p>While a cursor has a ledger of its own, Pulsar takes its state from there, and not from the node.
      */
-    byte[] removeFromCursor(String name, byte[] node) throws IOException {
+    byte[] removeFromCursor(String name, byte[] node, boolean hasTopicLostMessages) throws IOException {
         return editNode(node, cursor -> {
-            if (name.equals(DEDUPLICATION_CURSOR)) {
-                return without(cursor, CURSOR_NUMBER_PROPERTIES);
+            if (name.equals(DEDUPLICATION_CURSOR) && hasTopicLostMessages) {
+                return withNumber(without(cursor, CURSOR_NUMBER_PROPERTIES), CURSOR_OWN_LEDGER, NO_LEDGER);
             }
             if (name.equals(COMPACTION_CURSOR)) {
-                return hasLostCompactedLedger(cursor) ? rewound(cursor) : cursor;
+                return withoutLostCompaction(cursor);
             }
             List<UnknownFieldSet> texts = messages(cursor, CURSOR_TEXT_PROPERTIES);
             texts.removeIf(property -> text(property, PROPERTY_NAME).startsWith(DELAYED_BUCKET_PREFIX)
@@ -149,14 +151,20 @@ record LostLedgers(Claim claim) {
         });
     }
 
-    /** While a cursor has a ledger of its own, Pulsar looks for the compacted ledger's id only there. */
-    private boolean hasLostCompactedLedger(UnknownFieldSet cursor) throws IOException {
+    /** A compacted ledger in BookKeeper stays, because it may have the only copy of its keys. */
+    private UnknownFieldSet withoutLostCompaction(UnknownFieldSet cursor) throws IOException {
         long own = number(cursor, CURSOR_OWN_LEDGER);
-        if (own != NO_LEDGER && isLost(own)) {
-            return true;
+        boolean hasLostOwnLedger = own != NO_LEDGER && isLost(own);
+        for (UnknownFieldSet property : messages(cursor, CURSOR_NUMBER_PROPERTIES)) {
+            if (!text(property, PROPERTY_NAME).equals(COMPACTED_LEDGER)) {
+                continue;
+            }
+            if (isLost(number(property, PROPERTY_VALUE))) {
+                return rewound(cursor);
+            }
+            return hasLostOwnLedger ? withNumber(cursor, CURSOR_OWN_LEDGER, NO_LEDGER) : cursor;
         }
-        return messages(cursor, CURSOR_NUMBER_PROPERTIES).stream().anyMatch(property ->
-                text(property, PROPERTY_NAME).equals(COMPACTED_LEDGER) && isLost(number(property, PROPERTY_VALUE)));
+        return hasLostOwnLedger ? rewound(cursor) : cursor;
     }
 
     private static UnknownFieldSet rewound(UnknownFieldSet cursor) {
@@ -182,28 +190,40 @@ record LostLedgers(Claim claim) {
         return claim.home(ledger) == Claim.Home.NOWHERE;
     }
 
-    /** Edits the message in a node. A compressed node stays compressed, because it may not fit into the store otherwise. */
-    private static byte[] editNode(byte[] node, Edit edit) throws IOException {
-        ByteBuffer input = ByteBuffer.wrap(node);
-        if (node.length < Short.BYTES || input.getShort() != COMPRESSED) {
-            UnknownFieldSet before = UnknownFieldSet.parseFrom(node);
-            UnknownFieldSet after = edit.apply(before);
-            return after.equals(before) ? node : after.toByteArray();
+    private static byte[] editNode(byte[] stored, Edit edit) throws IOException {
+        Node node = Node.decode(stored);
+        UnknownFieldSet edited = edit.apply(node.message());
+        return edited.equals(node.message()) ? stored : new Node(edited, node.header()).encode();
+    }
+
+    /**
+     * The content of a node. The header is null unless the node is compressed. It then stays compressed, because it may not
+     * fit into the store otherwise.
+     */
+    private record Node(UnknownFieldSet message, UnknownFieldSet header) {
+        static Node decode(byte[] stored) throws IOException {
+            ByteBuffer input = ByteBuffer.wrap(stored);
+            if (stored.length < Short.BYTES || input.getShort() != COMPRESSED) {
+                return new Node(UnknownFieldSet.parseFrom(stored), null);
+            }
+            UnknownFieldSet header = UnknownFieldSet.parseFrom(ByteString.copyFrom(input, input.getInt()));
+            ByteBuf plain = codec(header).decode(Unpooled.copiedBuffer(input), (int) number(header, HEADER_PLAIN_SIZE));
+            return new Node(UnknownFieldSet.parseFrom(take(plain)), header);
         }
 
-        UnknownFieldSet header = UnknownFieldSet.parseFrom(ByteString.copyFrom(input, input.getInt()));
-        CompressionCodec codec =
-                CompressionCodecProvider.getCompressionCodec(CompressionType.valueOf((int) number(header, HEADER_CODEC)));
-        byte[] plain = take(codec.decode(Unpooled.copiedBuffer(input), (int) number(header, HEADER_PLAIN_SIZE)));
-        UnknownFieldSet before = UnknownFieldSet.parseFrom(plain);
-        UnknownFieldSet after = edit.apply(before);
-        if (after.equals(before)) {
-            return node;
+        byte[] encode() {
+            if (header == null) {
+                return message.toByteArray();
+            }
+            byte[] newHeader = withNumber(header, HEADER_PLAIN_SIZE, message.getSerializedSize()).toByteArray();
+            byte[] payload = take(codec(header).encode(Unpooled.wrappedBuffer(message.toByteArray())));
+            return ByteBuffer.allocate(Short.BYTES + Integer.BYTES + newHeader.length + payload.length)
+                    .putShort(COMPRESSED).putInt(newHeader.length).put(newHeader).put(payload).array();
         }
-        byte[] newHeader = withNumber(header, HEADER_PLAIN_SIZE, after.getSerializedSize()).toByteArray();
-        byte[] payload = take(codec.encode(Unpooled.wrappedBuffer(after.toByteArray())));
-        return ByteBuffer.allocate(Short.BYTES + Integer.BYTES + newHeader.length + payload.length)
-                .putShort(COMPRESSED).putInt(newHeader.length).put(newHeader).put(payload).array();
+
+        private static CompressionCodec codec(UnknownFieldSet header) {
+            return CompressionCodecProvider.getCompressionCodec(CompressionType.valueOf((int) number(header, HEADER_CODEC)));
+        }
     }
 
     private static byte[] take(ByteBuf buffer) {

@@ -49,21 +49,25 @@ final class Replacement {
         pauseRetention(topics, claim);
         LostLedgers lost = new LostLedgers(claim);
         for (String topic : topics) {
-            edit(topic, node -> {
-                if (lost.removesTermination(node)) {
-                    out.println(topic + " is no longer terminated: publish a message before you terminate it again");
-                }
-                return lost.removeFromTopic(node);
-            });
-            for (String cursor : metadata.children(topic)) {
-                edit(topic + "/" + cursor, node -> lost.removeFromCursor(cursor, node));
-            }
+            removeFromTopic(topic, lost);
         }
         deleteSchemas(lost);
 
         write(metadata, Claim.PATH, guard, claim.encode());
         out.println("Pulsar uses the cluster " + claim.cluster() + ", and its earlier ledgers in Inkfast are lost: start the "
                 + "brokers, and upload the schemas before the producers start");
+    }
+
+    private void removeFromTopic(String topic, LostLedgers lost) {
+        GetResult stored = await(metadata.read(topic)).orElseThrow(() -> changedMeanwhile(topic));
+        boolean hasLostMessages = decide(topic, stored, lost::includeLastOfTopic).orElse(false);
+        if (hasLostMessages && decide(topic, stored, LostLedgers::isTerminated).orElse(false)) {
+            out.println(topic + " is no longer terminated: publish a message before you terminate it again");
+        }
+        edit(topic, lost::removeFromTopic);
+        for (String cursor : metadata.children(topic)) {
+            edit(topic + "/" + cursor, node -> lost.removeFromCursor(cursor, node, hasLostMessages));
+        }
     }
 
     /** Returns the claim on the new cluster, unless the step must be refused. */

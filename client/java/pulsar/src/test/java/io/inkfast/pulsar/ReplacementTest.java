@@ -65,14 +65,15 @@ public final class ReplacementTest {
     public void aTopicWhoseLastLedgerIsLostIsNoLongerTerminated() throws Exception {
         byte[] lost = message(1, ledger(101), 2, message(1, 101, 2, 9));
         assertEquals(LOST.removeFromTopic(lost), message(1, ledger(101)));
-        assertTrue(LOST.removesTermination(lost));
-        assertFalse(LOST.removesTermination(message(1, ledger(99), 2, message(1, 99, 2, 9))));
+        assertTrue(LOST.includeLastOfTopic(lost) && LostLedgers.isTerminated(lost));
+        byte[] inBookKeeper = message(1, ledger(99), 2, message(1, 99, 2, 9));
+        assertEquals(LOST.removeFromTopic(inBookKeeper), inBookKeeper);
+        assertFalse(LOST.includeLastOfTopic(inBookKeeper));
     }
 
     public void aCoordinatorIssuesNoTransactionIdAgain() throws Exception {
-        byte[] after = message(1, ledger(101), 3, property("max_local_txn_id", "13107200"));
+        byte[] after = message(1, ledger(101), 3, property("max_local_txn_id", "1099511627778"));
         assertEquals(LOST.removeFromTopic(message(1, ledger(101), 3, property("max_local_txn_id", "2"))), after);
-        assertEquals(LOST.removeFromTopic(after), after);
     }
 
     public void aCursorWithoutItsTopicIsNotTakenForOne() throws Exception {
@@ -85,29 +86,32 @@ public final class ReplacementTest {
         byte[] before = message(1, 150, 2, 120, 3, 7, 5, property("other", 130),
                 8, inBookKeeper, 8, property("#pulsar.internal.delayed.bucket_3_4", "140"), 8, property("team", "140"));
         byte[] after = message(1, 150, 2, 120, 3, 7, 5, property("other", 130), 8, inBookKeeper, 8, property("team", "140"));
-        assertEquals(LOST.removeFromCursor("billing", before), after);
-        assertEquals(LOST.removeFromCursor("billing", after), after);
+        assertEquals(LOST.removeFromCursor("billing", before, true), after);
+        assertEquals(LOST.removeFromCursor("billing", after, true), after);
     }
 
     public void compactionBeginsAgainUnlessItsLedgerIsInBookKeeper() throws Exception {
         byte[] compacted = message(1, -1, 2, 120, 3, 7, 5, property("CompactedTopicLedger", 130));
-        assertEquals(LOST.removeFromCursor("__compaction", compacted), REWOUND);
-        assertEquals(LOST.removeFromCursor("__compaction", message(1, 150, 2, 120, 3, 7)), REWOUND);
+        assertEquals(LOST.removeFromCursor("__compaction", compacted, true), REWOUND);
+        assertEquals(LOST.removeFromCursor("__compaction", message(1, 150, 2, 120, 3, 7), true), REWOUND);
         for (int own : new int[] {-1, 98}) {
             byte[] inBookKeeper = message(1, own, 2, 90, 3, 7, 5, property("CompactedTopicLedger", 99));
-            assertEquals(LOST.removeFromCursor("__compaction", inBookKeeper), inBookKeeper);
+            assertEquals(LOST.removeFromCursor("__compaction", inBookKeeper, true), inBookKeeper);
         }
+        assertEquals(LOST.removeFromCursor("__compaction", message(1, 150, 2, 90, 5, property("CompactedTopicLedger", 99)), true),
+                message(1, -1, 2, 90, 5, property("CompactedTopicLedger", 99)));
     }
 
     public void deduplicationForgetsTheSequenceIds() throws Exception {
-        assertEquals(LOST.removeFromCursor("pulsar.dedup", message(1, -1, 2, 120, 5, property("producer", 5))),
-                message(1, -1, 2, 120));
+        byte[] before = message(1, 98, 2, 90, 5, property("producer", 5));
+        assertEquals(LOST.removeFromCursor("pulsar.dedup", before, true), message(1, -1, 2, 90));
+        assertEquals(LOST.removeFromCursor("pulsar.dedup", before, false), before);
     }
 
     public void aCompressedNodeKeepsItsCodec() throws Exception {
         for (CompressionType codec : CompressionType.values()) {
             byte[] before = compress(codec, message(1, 150, 2, 120, 5, property("CompactedTopicLedger", 130)));
-            assertEquals(LOST.removeFromCursor("__compaction", before), compress(codec, REWOUND), codec.name());
+            assertEquals(LOST.removeFromCursor("__compaction", before, true), compress(codec, REWOUND), codec.name());
         }
     }
 
