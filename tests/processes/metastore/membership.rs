@@ -47,7 +47,7 @@ fn the_metastore_grows_from_one_to_five_members_and_shrinks_again() {
 
 #[test]
 #[ignore = "slow"]
-fn a_running_leader_can_be_removed_and_added_again() {
+fn a_removed_leader_exits_and_an_empty_member_takes_its_place() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
     let creations = LedgerCreations::start(&library, 2);
@@ -63,12 +63,13 @@ fn a_running_leader_can_be_removed_and_added_again() {
         cluster.wait_healthy(&others);
         creations.first_started_after(since);
         creations.wait_for_more(20);
-        cluster.members[leader].process().assert_running();
+        let refusal = cluster.members[leader].wait().expect_failure(2);
+        assert!(refusal.contains("removed"), "{refusal}");
         cluster.wait_healthy(&others);
 
-        cluster.metastore_command("add-member", leader).expect_success();
-        let settled = cluster.wait_all_healthy();
-        assert_eq!(settled.at(address).id, id, "the id changed although the directory is the same");
+        cluster.members[leader].use_dir(&format!("after-{id}"));
+        cluster.join(leader);
+        assert_ne!(cluster.wait_all_healthy().at(address).id, id);
         // Adding a voter again succeeds.
         cluster.metastore_command("add-member", leader).expect_success();
     }
