@@ -19,9 +19,6 @@ INTERVAL = 2
 MIB = 1 << 20
 # A process needs five minutes to show a trend.
 TREND_SAMPLES = 300 // INTERVAL
-# The MiB of a UDP socket's receive buffer. Spare sockets appear at any outage and have their own limit, so the trend of
-# the memory leaves them out.
-SOCKET_MEMORY = 2
 
 
 class Limit(NamedTuple):
@@ -86,7 +83,8 @@ class ResourceWatch:
                 for process in self.cluster.supervisor.processes:
                     if process.is_running and not process.is_fixture and (values := measure(process)):
                         print(process.name, process.child.pid, *values.values(), sep="\t", file=table)
-                        self._check_process(process, values)
+                        for resource, value in values.items():
+                            self._check_process(process, resource, value)
                 for daemon in self.cluster.daemons:
                     with contextlib.suppress(FileNotFoundError):
                         size = disk_usage(daemon.directory) // MIB
@@ -100,13 +98,8 @@ class ResourceWatch:
         self.peaks[resource] = max(self.peaks.get(resource, (0, "")), (value, name))
         require(value <= ceiling, f"{name} uses {value} {resource}, more than {ceiling}")
 
-    def _check_process(self, process: Process, values: dict[str, int]) -> None:
-        buffers = {MEMORY: SOCKET_MEMORY * values[UDP_SOCKETS]}
-        for resource, value in values.items():
-            self._check(process.name, resource, value, LIMITS[resource].ceiling)
-            self._check_trend(process, resource, value - buffers.get(resource, 0))
-
-    def _check_trend(self, process: Process, resource: str, value: int) -> None:
+    def _check_process(self, process: Process, resource: str, value: int) -> None:
+        self._check(process.name, resource, value, LIMITS[resource].ceiling)
         samples = self.samples[process, resource]
         samples.append(value)
         if (process, resource) not in self.leaks and has_grown(samples, LIMITS[resource].slack):
