@@ -149,6 +149,7 @@ mod bursts;
 mod certificate_state;
 mod chain;
 mod cluster;
+mod compact_socket;
 mod congestion;
 mod connect;
 mod connection;

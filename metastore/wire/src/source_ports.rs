@@ -5,8 +5,8 @@
 //! therefore alternate between the endpoint's *main* socket and a *spare* one, whose port changes. The main socket stays
 //! in use, because a firewall may allow only its port. An established connection never changes its socket.
 //!
-//! A process keeps spare sockets after an outage: a client at most 16, a bookie 32, and a member 48. Each takes an
-//! estimated 2 MiB.
+//! A process keeps spare sockets after an outage: a client at most 16, a bookie 32, and a member 48. Each has a
+//! [receive buffer](crate::compact_socket) of 200 KiB.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,7 +17,7 @@ use std::{
 
 use tokio::{runtime::Handle, time::Instant};
 
-use crate::{Net, quic_config::endpoint_config};
+use crate::{Net, compact_socket, quic_config::endpoint_config};
 
 /// How long handshakes with an address fail before they begin to alternate.
 const MAIN_ONLY: Duration = Duration::from_secs(1);
@@ -159,10 +159,9 @@ impl SourcePorts {
         let mut address = self.main.local_addr()?;
         address.set_port(0);
         let _runtime = self.runtime.enter();
-        let socket = self.net.bind(address)?;
+        let socket = compact_socket::wrap(self.net.bind(address)?);
 
         let spare = if let Some(unused) = unused_index.and_then(|index| self.spares.remove(index)) {
-            // Quinn's endpoint has a receive buffer of several megabytes, so it is used again.
             unused.rebind_abstract(socket)?;
             unused
         } else {

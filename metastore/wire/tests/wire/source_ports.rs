@@ -1,6 +1,8 @@
 //! Handshakes from other ports, when those from the first one fail.
 
 use std::{
+    alloc::{GlobalAlloc, Layout, System},
+    cell::Cell,
     collections::BTreeSet,
     io,
     net::{SocketAddr, UdpSocket},
@@ -13,6 +15,29 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{Certs, LONG, remote, server};
+
+thread_local! {
+    /// The bytes that this thread has allocated, less those that it has freed.
+    static HEAP_BYTES: Cell<isize> = const { Cell::new(0) };
+}
+
+struct CountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+#[expect(unsafe_code, reason = "each call is passed to the system's allocator unchanged")]
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        HEAP_BYTES.set(HEAP_BYTES.get() + layout.size().cast_signed());
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        HEAP_BYTES.set(HEAP_BYTES.get() - layout.size().cast_signed());
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
 
 /// Opens sockets on loopback, and counts those that are still open.
 #[derive(Default)]
@@ -37,7 +62,7 @@ impl SocketFactory for CountedSockets {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_address_is_tried_from_new_ports_and_the_main_one_with_few_sockets() {
+async fn silent_address_is_tried_from_new_ports_and_the_main_one_with_few_small_sockets() {
     let certs = Certs::new("main");
     let sockets = Arc::new(CountedSockets::default());
     let net = Net::Given(sockets.clone(), Arc::new(TokioRuntime));
@@ -48,6 +73,7 @@ async fn silent_address_is_tried_from_new_ports_and_the_main_one_with_few_socket
     let address = silent.local_addr().unwrap().to_string();
 
     let mut all_senders = BTreeSet::new();
+    let heap_bytes = HEAP_BYTES.get();
     let started_at = Instant::now();
     while started_at.elapsed().as_secs() < 120 {
         // The failures must add up although each attempt has a remote of its own.
@@ -61,6 +87,8 @@ async fn silent_address_is_tried_from_new_ports_and_the_main_one_with_few_socket
         all_senders.extend(senders);
     }
     assert!(all_senders.len() >= 20, "{all_senders:?}");
+    let growth = HEAP_BYTES.get() - heap_bytes;
+    assert!(growth < 2 << 20, "the spare sockets take {growth} bytes");
 
     endpoint.close("done").await;
     // Cancelled handshakes keep their sockets for some seconds. The clock is paused, so this takes no time.
