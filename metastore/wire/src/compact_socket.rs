@@ -48,7 +48,9 @@ impl AsyncUdpSocket for CompactSocket {
         // No peer sends an empty datagram, or one above the limit that the handshake has announced.
         let buffer_bytes = usize::from(DATAGRAM_BYTES_MAX);
         if !(1..=buffer_bytes).contains(&whole.stride) {
-            return Poll::Ready(Ok(0));
+            // An empty buffer still counts as work, so that quinn yields during a flood.
+            received[0] = RecvMeta { len: 0, ..whole };
+            return Poll::Ready(Ok(1));
         }
 
         let parts = bytes[..whole.len].chunks(buffer_bytes - buffer_bytes % whole.stride);
@@ -117,7 +119,9 @@ mod tests {
         while datagrams.iter().map(Vec::len).sum::<usize>() < total_bytes {
             let count = poll_fn(|context| socket.poll_recv(context, &mut buffers, &mut received));
             let count = timeout(Duration::from_mins(1), count).await.unwrap().unwrap();
-            for (meta, buffer) in received.iter().zip(&buffers).take(count) {
+            for (meta, buffer) in
+                received.iter().zip(&buffers).take(count).filter(|(meta, _)| meta.len > 0)
+            {
                 datagrams.extend(buffer[..meta.len].chunks(meta.stride).map(<[u8]>::to_vec));
             }
         }
